@@ -48,6 +48,8 @@ pub struct WebhookSignature {
 
 // The name is for logs and metrics. Clients see only the code `denied`.
 policy::declare_reasons! {
+    /// The signature is missing, or does not match the body.
+    /// Next: Check that the sender has the same secret.
     SIGNATURE_INVALID "signature_invalid" "denied" Client,
 }
 

@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::Items;
 use crate::{NodeId, Revision};
 
 crate::operations! {
@@ -29,6 +30,9 @@ crate::operations! {
         /// The id of the request, or one of its `other_ids`. Several requests can have the same id.
         pub id: String,
     }: GET "/v1/requests/{id}", Viewer => 200 FailedRequests;
+
+    /// List the reasons for which the gateway refuses or fails requests, with their next steps.
+    ListReasons: GET "/v1/reasons", Viewer => 200 Items<ReasonHelp>;
 }
 
 impl ListFailedRequests {
@@ -36,6 +40,19 @@ impl ListFailedRequests {
     pub fn items_max(&self) -> usize {
         self.limit.unwrap_or(50).min(1_000)
     }
+}
+
+/// The explanation of a reason.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ReasonHelp {
+    /// The name in logs and metrics.
+    pub reason: String,
+    /// The `code` that clients get.
+    pub code: String,
+    /// What has happened.
+    pub meaning: String,
+    /// What to do.
+    pub next: String,
 }
 
 /// Failed and refused requests.

@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::{Context, bail};
 use clap::Args;
-use gateway::{Catalog, Registry};
+use gateway::{Catalog, Reason, Registry};
 use model::api::{CommonParameters, InitCluster, InitRequest};
 use serde_json::{Value, json};
 
@@ -28,9 +28,10 @@ pub(crate) async fn run(data: PathBuf, catalog: Catalog) -> anyhow::Result<()> {
     let metrics = list_metrics(&data, catalog.clone()).await?;
     let schema = model::schema::document(&catalog.schemas());
     let openapi = admin::openapi_document(&catalog);
-    terminal::print(
-        json!({"schema": schema, "openapi": openapi, "settings": list_settings(), "metrics": metrics}),
-    );
+    let reasons: Vec<_> = Reason::all().map(Reason::help).collect();
+    terminal::print(json!({
+        "schema": schema, "openapi": openapi, "settings": list_settings(), "metrics": metrics, "reasons": reasons
+    }));
     Ok(())
 }
 

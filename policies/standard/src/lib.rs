@@ -99,19 +99,11 @@ mod tests {
     }
 
     #[test]
-    fn the_docs_explain_every_reason_and_no_other() {
-        let docs = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/monitoring.md"));
-        let table = docs.split("\n## Reasons\n").nth(1).unwrap().split("\n## ").next().unwrap();
-        let rows = table.lines().filter(|line| line.starts_with("| `"));
-        let mut documented: Vec<&str> = rows.filter_map(|row| row.split('|').nth(1)).map(str::trim).collect();
+    fn every_reason_has_a_meaning_and_a_next_step() {
         standard();
-        // The page of `signature` explains its reasons.
-        let reasons = policy::Reason::all().filter(|reason| !reason.as_str().starts_with("signature_"));
-        let mut known: Vec<String> =
-            reasons.map(|reason| format!("`{}`<br>code `{}`", reason.as_str(), reason.code())).collect();
-        documented.sort_unstable();
-        known.sort_unstable();
-        assert_eq!(documented, known);
+        for help in policy::Reason::all().map(policy::Reason::help) {
+            assert!(help.meaning.ends_with('.') && help.next.ends_with('.'), "{help:?}");
+        }
     }
 
     #[test]

@@ -7,6 +7,7 @@
 //! - `fields OBJECT [FIELD[=LINK]]…`: the fields of a policy type or another object.
 //! - `policy-order`: all policy types, in the order in which they run.
 //! - `operations`: all operations of the admin API.
+//! - `reasons`: all reasons for refusals and failures, by name.
 //! - `settings GROUP`: the settings with this heading in `gwnode run --help`.
 //! - `metrics NAME…`: these metrics, in this order. A final `*` stands for any text.
 
@@ -70,13 +71,14 @@ impl<'d> Tables<'d> {
             let table = match request.split_once(' ') {
                 None if request == "operations" => self.operations(),
                 None if request == "policy-order" => self.policy_order(),
+                None if request == "reasons" => self.reasons(),
                 Some(("policies", names)) => self.policies(names)?,
                 Some(("fields", object)) => self.fields.table(object)?,
                 Some(("settings", group)) => self.settings(group)?,
                 Some(("metrics", patterns)) => self.metrics(patterns)?,
                 _ => bail!(
-                    "`{request}` must be `operations`, `policy-order`, `policies TYPE…`, `fields OBJECT…`, \
-                     `settings GROUP` or `metrics NAME…`"
+                    "`{request}` must be `operations`, `policy-order`, `reasons`, `policies TYPE…`, \
+                     `fields OBJECT…`, `settings GROUP` or `metrics NAME…`"
                 ),
             };
             filled.push_str(&format!("{BEGIN}{request} -->\n\n{table}\n{END}{after}"));
@@ -92,6 +94,19 @@ impl<'d> Tables<'d> {
                 let role = operation["x-phalanx-role"].as_str().unwrap_or("none");
                 table.push_str(&row(&[&request, role, &to_cell_style(text(&operation["summary"]))]));
             }
+        }
+        table
+    }
+
+    fn reasons(&self) -> String {
+        let mut reasons: Vec<&Value> = items(&self.description["reasons"]).collect();
+        reasons.sort_by_key(|&help| text(&help["reason"]));
+        let mut table = header(&["reason and `code`", "meaning and what to do"]);
+        for help in reasons {
+            let [reason, code, meaning, next] =
+                ["reason", "code", "meaning", "next"].map(|key| text(&help[key]));
+            let names = format!("`{reason}`<br>code `{code}`");
+            table.push_str(&row(&[&names, &format!("{meaning}<br>→ {}", link_page(next))]));
         }
         table
     }
@@ -185,6 +200,15 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
+/// Turns a path of the docs at the end of a sentence into a link.
+fn link_page(sentence: &str) -> String {
+    let Some((start, path)) = sentence.trim_end_matches('.').split_once(" docs/") else {
+        return sentence.to_owned();
+    };
+    let title = path.rsplit(['/', '#']).next().unwrap_or(path).trim_end_matches(".md").replace('-', " ");
+    format!("{start} [{title}](../{path}).")
+}
+
 fn is_match(pattern: &str, name: &str) -> bool {
     pattern.strip_suffix('*').map_or(pattern == name, |prefix| name.starts_with(prefix))
 }
@@ -254,6 +278,16 @@ mod tests {
         let table = Tables::new(&description).operations();
         assert!(table.contains("| `GET /healthz` | none | check the process |\n"), "{table}");
         assert!(table.contains("| `POST /v1/apply` | operator | apply a document |\n"), "{table}");
+    }
+
+    #[test]
+    fn a_reason_links_to_the_page_that_it_names() {
+        let help = json!({"reason": "a", "code": "b", "meaning": "C.", "next": "See docs/recipes/d.md#e-f."});
+        let table = Tables::new(&json!({"reasons": [help]})).reasons();
+        assert!(
+            table.ends_with("| `a`<br>code `b` | C.<br>→ See [e f](../recipes/d.md#e-f). |\n"),
+            "{table}"
+        );
     }
 
     #[test]

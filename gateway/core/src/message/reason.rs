@@ -3,6 +3,7 @@
 
 use std::sync::OnceLock;
 
+use model::api::ReasonHelp;
 pub use traffic::Fault;
 
 /// The maximum number of reasons that policy types can add.
@@ -12,27 +13,27 @@ static ADDED: [OnceLock<Reason>; ADDED_MAX] = [const { OnceLock::new() }; ADDED_
 
 /// Declares reasons of a policy type as constants, and `ALL` with all of them for [`Reason::add`].
 /// Each row has the constant, the name in logs and metrics, the `code` that clients get, and the
-/// [`Fault`].
+/// [`Fault`]. Its doc comment is for users: the meaning, and after `Next:` what to do.
 #[macro_export]
 macro_rules! declare_reasons {
-    ($($constant:ident $name:literal $code:literal $fault:ident,)*) => {
+    ($($(#[doc = $help:literal])+ $constant:ident $name:literal $code:literal $fault:ident,)*) => {
         $(pub(crate) const $constant: $crate::message::reason::Reason =
-            $crate::message::reason::Reason::Added(&($name, $code, $crate::message::reason::Fault::$fault));)*
+            $crate::message::reason::Reason::Added(
+                &($name, $code, $crate::message::reason::Fault::$fault, concat!($($help),+))
+            );)*
         pub(crate) const ALL: &[$crate::message::reason::Reason] = &[$($constant),*];
     };
 }
 
-/// Defines [`Reason`]. Each row has a variant, its name in logs and metrics, the `code` that
-/// clients get, and its [`Fault`].
+/// Defines [`Reason`]. The rows are as in `declare_reasons!`.
 macro_rules! reasons {
-    ($($variant:ident $word:literal $code:literal $fault:ident,)*) => {
+    ($($(#[doc = $help:literal])+ $variant:ident $word:literal $code:literal $fault:ident,)*) => {
         /// The reason why the gateway itself rejected a request or failed to serve it.
-        /// `docs/reference/monitoring.md` explains each reason.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum Reason {
             $(#[doc = concat!("`", $word, "`")] $variant,)*
-            /// A reason of a policy type, with its name, `code` and fault. See `declare_reasons!`.
-            Added(&'static (&'static str, &'static str, Fault)),
+            /// A reason of a policy type, with its name, `code`, fault and help. See `declare_reasons!`.
+            Added(&'static (&'static str, &'static str, Fault, &'static str)),
         }
 
         impl Reason {
@@ -50,9 +51,9 @@ macro_rules! reasons {
                 }
             }
 
-            fn row(self) -> (&'static str, &'static str, Fault) {
+            fn row(self) -> (&'static str, &'static str, Fault, &'static str) {
                 match self {
-                    $(Self::$variant => ($word, $code, Fault::$fault),)*
+                    $(Self::$variant => ($word, $code, Fault::$fault, concat!($($help),+)),)*
                     Self::Added(added) => *added,
                 }
             }
@@ -62,53 +63,161 @@ macro_rules! reasons {
 
 reasons! {
     // Problems with the request.
+    /// The request breaks a rule of HTTP, or its path is not safe to forward.
+    /// Next: Correct the client. The `detail` of the response names the rule. See
+    /// docs/reference/http.md.
     Invalid "invalid" "invalid" Client,
+    /// The URL is too long.
+    /// Next: Raise `target_bytes_max`, or send less in the query.
     TargetTooLong "target_too_long" "target_too_long" Client,
+    /// The request has too many or too large headers.
+    /// Next: Raise `headers_max` or `head_bytes_max`. Often the cause is a cookie that grows.
     HeadersTooLarge "headers_too_large" "headers_too_large" Client,
+    /// The body exceeds a `body-limit` policy or `body_bytes_max`.
+    /// Next: Raise the limit for this route.
     BodyTooLarge "body_too_large" "body_too_large" Client,
+    /// The client speaks a version of HTTP other than 1.0, 1.1 and 2.
+    /// Next: Correct the client.
     HttpVersion "http_version" "http_version" Client,
+    /// The request has an `Expect` header other than `100-continue`.
+    /// Next: Remove the header in the client.
     Expectation "expectation" "expectation" Client,
+    /// The host needs another client certificate than the one of this connection.
+    /// Next: Nothing: browsers repeat the request on a new connection.
     Misdirected "misdirected" "misdirected" Client,
+    /// The request has passed through such gateways eight times.
+    /// Next: Look for an upstream that leads back to the gateway.
     Loop "loop" "loop" Client,
+    /// The client closed the connection before the end of the response, or was too slow.
+    /// Next: If there are many, compare `duration_ms` with the timeout of the clients.
     ClientGone "client_gone" "client_gone" Client,
+    /// The client has used up its share of a budget of the node, or nothing is left of it:
+    /// `body_memory`, the budget for open requests, or the queues for the checks of `basic` and
+    /// `introspect`.
+    /// Next: If many clients get it, raise `body_memory`, `request_memory` or the limit of open
+    /// files. For the queues, add a rate limit by address. See docs/reference/tls.md#open-requests.
     OverBudget "over_budget" "unavailable" Client,
     // Problems with the route.
+    /// No route takes the request.
+    /// Next: Compare the request with the nearest routes, which `gwctl route explain METHOD URL`
+    /// shows.
     NoRoute "no_route" "no_route" Client,
+    /// The route redirects to the URL that was requested.
+    /// Next: Add a route for the destination, or limit the redirect with `match`.
     RedirectLoop "redirect_loop" "redirect_loop" Client,
     // Rejected by a policy.
+    /// A policy of type `cors` refuses requests of this web page, or the page may not use the
+    /// credentials of the browser.
+    /// Next: Add the page to `origins`, with `credentials: true` if it needs them. See
+    /// docs/reference/authentication.md#cross-site-request-forgery-csrf.
     OriginDenied "origin_denied" "denied" Client,
+    /// The identity provider can't be reached, or the cluster can't store a logout.
+    /// Next: The log has the cause. Check `issuer`, `tls` and firewalls.
     KeysUnavailable "keys_unavailable" "unavailable" Server,
+    /// The consumer is disabled.
+    /// Next: Enable it if it may call again.
     ConsumerDisabled "consumer_disabled" "denied" Client,
+    /// A token and another credential of the request belong to different consumers.
+    /// Next: Send credentials of one consumer.
     ConsumerDiffers "consumer_differs" "denied" Client,
+    /// The key or token of the caller was revoked during a long upload.
+    /// Next: The client must get a new credential. See
+    /// docs/recipes/identity.md#revoke-keys-tokens-and-sessions.
     AccessEnded "access_ended" "denied" Client,
+    /// An `authorize`, `forward-auth` or `ext-proc` policy does not allow the request, or
+    /// `transcode` refuses a gRPC call.
+    /// Next: Check the policy. For `authorize`, `gwctl request ID` names the rule. For gRPC calls,
+    /// see docs/reference/policies/transcode.md#grpc-clients-on-the-same-route.
     RuleDenied "rule_denied" "denied" Client,
+    /// The token lacks a scope that an `authorize` policy needs.
+    /// Next: The client must ask for the scope that `WWW-Authenticate` names.
     ScopeMissing "scope_missing" "denied" Client,
+    /// The service of a `forward-auth` policy gave no answer, or a 5xx.
+    /// Next: Look at the service and its upstream: `gwctl targets`.
     AuthUnavailable "auth_unavailable" "unavailable" Server,
+    /// A `transform` policy can't change the body: it is not valid JSON, or lacks a member that an
+    /// expression needs.
+    /// Next: Send the same body with `gwctl route try`. The log has the reason at the level
+    /// `debug`. See docs/reference/gwctl.md#try-a-route.
     TransformFailed "transform_failed" "transform_failed" Server,
+    /// The service of a `soap` policy reports an error.
+    /// Next: If the service blames the client, the problem document has its text. The log has the
+    /// fault at the level `debug`.
     SoapFault "soap_fault" "soap_fault" Server,
+    /// The service of a `transcode` policy reports an error.
+    /// Next: The problem document has its text, its gRPC status and its details.
     GrpcError "grpc_error" "grpc_error" Server,
+    /// A policy with an adaptive limit protects a slow upstream. Or `body_memory` has no room for a
+    /// response or a step.
+    /// Next: Look for the cause in the upstream, or raise `body_memory`.
     Overloaded "overloaded" "unavailable" Server,
+    /// The node can't reach a majority, so it can't know which API keys were revoked.
+    /// Next: Repair the cluster: `gwctl cluster status`.
     Isolated "isolated" "unavailable" Unreachable,
+    /// A policy waited longer than a minute for something that it needs, such as an answer.
+    /// Next: Shorten the timeouts of the upstream that the policy asks.
     PolicyTimeout "policy_timeout" "timeout" Server,
     // Problems with the upstream.
+    /// No target of the upstream has a known address, or all targets are drained.
+    /// Next: `gwctl targets` shows the targets. Check their names in the DNS, or end a drain with
+    /// `gwctl upstream undrain`.
     NoTarget "no_target" "unavailable" Unreachable,
+    /// The upstream has as many requests or connections as its `limits` allow.
+    /// Next: Raise the limits, or add targets.
     Overflow "overflow" "overflow" Server,
+    /// The upstream speaks HTTP/2, and its target does not take this upgrade.
+    /// Next: Set `protocol: http1` if the target speaks it.
     NoUpgrade "no_upgrade" "no_upgrade" Client,
+    /// The target refused or reset the connection, or can't be reached.
+    /// Next: Check that the target runs, its port, and firewalls.
     ConnectRefused "connect_refused" "bad_gateway" Unreachable,
+    /// There was no connection within `timeout.connect`.
+    /// Next: Check firewalls and the load of the target.
     ConnectTimeout "connect_timeout" "bad_gateway" Unreachable,
+    /// The target's certificate is not trusted, has expired, or has another name.
+    /// Next: Set the CA or the name in `tls` of the upstream. The node's log has the details. See
+    /// docs/reference/upstreams.md#tls-and-mtls-to-targets.
     TargetCertificate "target_certificate" "bad_gateway" Server,
+    /// The TLS handshake with the target failed.
+    /// Next: Check `tls` of the upstream. The node's log has the details.
     TargetTls "target_tls" "bad_gateway" Server,
+    /// The target speaks another protocol than the upstream is set to, for example only HTTP/2.
+    /// Next: Set `protocol` or `tls` of the upstream. The log says which.
     WrongProtocol "wrong_protocol" "bad_gateway" Server,
+    /// The node has no file descriptors, ports or memory for another connection.
+    /// Next: Raise the limit of open files. See docs/reference/settings.md#file-descriptors.
     OutOfSockets "out_of_sockets" "bad_gateway" Server,
+    /// The target closed the connection before it answered.
+    /// Next: Look for crashes in the target. If it closes idle connections early, allow retries.
     TargetClosed "target_closed" "bad_gateway" Server,
+    /// The target's response breaks a rule of HTTP.
+    /// Next: Repair the target. The node's log at the level `debug` names the rule.
     InvalidResponse "invalid_response" "bad_gateway" Server,
+    /// The target did not answer within `timeout.response`, or stopped in the middle for longer
+    /// than `timeout.idle`.
+    /// Next: Look for slow requests in the target, or raise the timeout.
     ResponseTimeout "response_timeout" "timeout" Server,
+    /// The time for the request or an attempt was over: `timeout.request` or `timeout.attempt` of
+    /// the upstream, or `timeout` of the route.
+    /// Next: Look for slow requests in the target, or raise the timeout.
     RequestTimeout "request_timeout" "timeout" Server,
+    /// The target aborted the response. The log has the status that the client got before.
+    /// Next: Look for crashes in the target.
     ResponseIncomplete "response_incomplete" "response_incomplete" Server,
+    /// A required step of a composition has failed.
+    /// Next: `gwctl request ID` shows the step and its result. See docs/reference/compose.md.
     StepFailed "step_failed" "step_failed" Server,
     // Problems of the gateway itself.
+    /// The route has a policy of a type that was removed.
+    /// Next: Remove the policy from the route. `gwctl doctor` names it. See
+    /// docs/reference/compatibility.md#removed-features.
     PolicyRemoved "policy_removed" "unavailable" Server,
+    /// A part of the gateway that the request needs is missing. This should not happen.
+    /// Next: Please report it.
     Internal "internal" "unavailable" Server,
+    /// A bug has ended the request: status 500, or an aborted response. Other requests are not
+    /// affected.
+    /// Next: Please report the log line `an operation has panicked`.
     Panic "panic" "internal" Server,
 }
 
@@ -161,41 +270,37 @@ impl Reason {
     pub fn fault(self) -> Fault {
         self.row().2
     }
+
+    /// Returns the meaning and the next step, for `gwctl`, the console and the docs.
+    pub fn help(self) -> ReasonHelp {
+        let (reason, code, _, help) = self.row();
+        let (meaning, next) = help.split_once(" Next: ").unwrap_or((help, ""));
+        let [reason, code, meaning, next] = [reason, code, meaning, next].map(|text| text.trim().to_owned());
+        ReasonHelp { reason, code, meaning, next }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const DOCS: &str =
-        include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/monitoring.md"));
-
-    #[test]
-    fn the_docs_explain_every_built_in_reason_in_its_order() {
-        let table = DOCS.split("\n## Reasons\n").nth(1).unwrap().split("\n## ").next().unwrap();
-        let rows = table.lines().filter(|line| line.starts_with("| `"));
-        let documented: Vec<_> = rows
-            .map(|row| {
-                let cells: Vec<&str> = row.split('|').map(str::trim).collect();
-                assert!(cells.len() == 4 && cells[2].contains("<br>→ "), "{row}");
-                cells[1].trim_matches('`').split_once("`<br>code `").unwrap()
-            })
-            .filter(|(name, _)| Reason::BUILT_IN.iter().any(|reason| reason.as_str() == *name))
-            .collect();
-        let known: Vec<_> = Reason::BUILT_IN.iter().map(|reason| (reason.as_str(), reason.code())).collect();
-        assert_eq!(documented, known);
-    }
-
     #[test]
     fn an_added_reason_has_one_index_after_the_built_in_ones() {
         declare_reasons! {
+            /// The tenant does
+            /// not exist.
+            /// Next: Add it.
             UNKNOWN "tenant_unknown" "denied" Client,
+            /// The tenant is blocked.
+            /// Next: Unblock it.
             BLOCKED "tenant_blocked" "denied" Client,
         }
         Reason::add(ALL);
         Reason::add(ALL);
         assert_eq!((UNKNOWN.as_str(), UNKNOWN.code()), ("tenant_unknown", "denied"));
         assert_eq!(UNKNOWN.fault(), Fault::Client);
+        let help = UNKNOWN.help();
+        assert_eq!((&*help.meaning, &*help.next), ("The tenant does not exist.", "Add it."));
         assert_eq!(Reason::all().filter(|reason| *reason == UNKNOWN).count(), 1);
         assert_ne!(BLOCKED.index(), UNKNOWN.index());
         assert_eq!(Reason::all().nth(UNKNOWN.index()), Some(UNKNOWN));
@@ -204,7 +309,7 @@ mod tests {
     #[test]
     #[should_panic(expected = "two reasons have the name rule_denied")]
     fn a_name_can_be_added_only_once() {
-        Reason::add(&[Reason::Added(&("rule_denied", "denied", Fault::Client))]);
+        Reason::add(&[Reason::Added(&("rule_denied", "denied", Fault::Client, ""))]);
     }
 
     #[test]

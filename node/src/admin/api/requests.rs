@@ -5,7 +5,9 @@ use std::{cmp::Reverse, sync::Arc};
 use gateway::Reason;
 use model::{
     StatusPattern,
-    api::{FailedRequest, FailedRequests, GetFailedRequest, ListFailedRequests},
+    api::{
+        FailedRequest, FailedRequests, GetFailedRequest, Items, ListFailedRequests, ListReasons, ReasonHelp,
+    },
     document,
 };
 
@@ -15,7 +17,7 @@ use crate::{
     node::{Node, questions::GetFailures},
 };
 
-endpoints!(list, get);
+endpoints!(list, get, reasons);
 
 /// The maximum length of a filter, in bytes. No name or id is longer.
 const FILTER_BYTES_MAX: usize = 256;
@@ -44,6 +46,10 @@ async fn get(node: Arc<Node>, call: Call<GetFailedRequest>) -> Answer<FailedRequ
         "{result}. Nodes keep only failed and refused requests, about 30,000 each, until they restart. \
          They know the id of a client only if a request-id policy accepts it"
     )))
+}
+
+async fn reasons(_: Arc<Node>, _: Call<ListReasons>) -> Answer<Items<ReasonHelp>> {
+    reply::json(&Items { items: Reason::all().map(Reason::help).collect() })
 }
 
 /// Asks all nodes, and merges their answers.
