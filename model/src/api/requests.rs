@@ -112,6 +112,9 @@ pub struct FailedRequest {
     /// The policy that has refused the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<String>,
+    /// What the policy says about its refusal, such as the rule that has matched or failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
     /// The size of the request body.
     pub bytes_in: u64,
     /// The size of the response body.

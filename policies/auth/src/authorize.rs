@@ -6,7 +6,7 @@ mod explain;
 use std::{collections::BTreeSet, str, sync::Arc};
 
 use base::cidr::Cidr;
-use expression::{Program, Scope};
+use expression::{Failure, Program, Scope};
 use http::{HeaderValue, Method, header};
 use model::{Kind, Name, policy::Reference};
 use policy::{
@@ -15,12 +15,13 @@ use policy::{
     caller::CallerFact,
     facts::body_scope,
     message::reading::{self, Ambiguous},
+    notes::RefusalCause,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use self::decide::Objection;
-use crate::identity;
+use self::decide::{Denial, Objection};
+use crate::{identity, reasons};
 
 /// The maximum number of rules in a list, and of values in a field of a rule.
 const ENTRIES_MAX: usize = 1_000;
@@ -159,8 +160,7 @@ impl RuleSpec {
     }
 }
 
-/// How a rule treats an undecidable condition: an expression that fails or holds for only some
-/// interpretations of the request, or an unknown client address.
+/// How a rule treats an unknown client address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum IfUndecidable {
     Matches,
@@ -174,7 +174,12 @@ enum Mismatch {
     Groups,
     Consumers,
     Addresses,
+    /// `when` is false.
     When,
+    /// `when` can't be evaluated. A `deny` rule then refuses the request.
+    Failed(Failure),
+    /// `when` holds for only some readings of the request. A `deny` rule then refuses the request.
+    AmbiguousHead(Ambiguous),
     /// `when` can't be evaluated before the body is loaded.
     UnreadBody,
     /// `when` has used an ambiguous member of the body.
@@ -207,7 +212,6 @@ impl Rule {
     /// Returns the first field except `scopes` that the request does not match with this method.
     fn mismatch(&self, exchange: &Exchange<'_>, method: &str, doubt: IfUndecidable) -> Option<Mismatch> {
         let method = self.effective_method(exchange, method);
-        let in_doubt = doubt == IfUndecidable::Matches;
         let consumer = exchange.caller.as_ref().and_then(|caller| caller.consumer.as_ref());
         if self.methods.as_ref().is_some_and(|methods| !methods.iter().any(|one| one.as_str() == method)) {
             return Some(Mismatch::Methods);
@@ -224,7 +228,7 @@ impl Rule {
         }
         let is_within = |ranges: &[Cidr]| match exchange.client.exact() {
             Some(client) => ranges.iter().any(|range| range.contains(client)),
-            None => in_doubt,
+            None => doubt == IfUndecidable::Matches,
         };
         if self.addresses.as_ref().is_some_and(|ranges| !is_within(ranges)) {
             return Some(Mismatch::Addresses);
@@ -232,17 +236,12 @@ impl Rule {
         if !exchange.is_body_loaded(self.body) {
             return Some(Mismatch::UnreadBody);
         }
-        let is_true = match exchange.condition(self.when.as_ref()?, method) {
-            Ok(Ok(is_true)) => is_true,
-            Err(ambiguous) if ambiguous.is_in_body() => return Some(Mismatch::AmbiguousBody(ambiguous)),
-            _ => in_doubt,
-        };
-        (!is_true).then_some(Mismatch::When)
-    }
-
-    /// True if this `deny` rule matches the request.
-    fn denies(&self, exchange: &Exchange<'_>, method: &str) -> bool {
-        self.matches_scopes(exchange) && self.mismatch(exchange, method, IfUndecidable::Matches).is_none()
+        match exchange.condition(self.when.as_ref()?, method) {
+            Ok(Ok(is_true)) => (!is_true).then_some(Mismatch::When),
+            Ok(Err(failure)) => Some(Mismatch::Failed(failure)),
+            Err(ambiguous) if ambiguous.is_in_body() => Some(Mismatch::AmbiguousBody(ambiguous)),
+            Err(ambiguous) => Some(Mismatch::AmbiguousHead(ambiguous)),
+        }
     }
 
     /// True if the caller's token has all scopes of the rule.
@@ -258,8 +257,8 @@ impl Policy for Authorize {
         let objection = self.find_for_methods(exchange, |method| self.check(exchange, method).err());
         match objection {
             Ok(None) => Ok(Verdict::Pass),
-            Ok(Some(Objection::Denied(reason, scopes))) => Err(refusal(reason, scopes)),
-            Err(TooManyMethods) => Err(refusal(Reason::RuleDenied, &[])),
+            Ok(Some(Objection::Denied(denial))) => Err(refuse(exchange, &denial)),
+            Err(TooManyMethods) => Err(refuse(exchange, &Denial::TooManyMethods)),
             Ok(Some(Objection::AmbiguousBody(ambiguous))) => Err(ambiguous.refusal()),
             Ok(Some(Objection::UnreadBody(form))) => match exchange.load_body(form)? {
                 Some(wait) => Ok(wait),
@@ -320,10 +319,16 @@ impl Authorize {
     }
 }
 
-/// Builds the refusal. `scopes` are the scopes that the token lacks (RFC 6750, section 3.1).
-fn refusal(reason: Reason, scopes: &[Box<str>]) -> Refusal {
-    let mut refusal = identity::denied(reason);
-    if !scopes.is_empty() {
+/// Builds the refusal, and notes its cause for the record of the request. The client learns only which
+/// scopes its token lacks (RFC 6750, section 3.1).
+fn refuse(exchange: &mut Exchange<'_>, denial: &Denial<'_>) -> Refusal {
+    exchange.hooks.notes.insert(RefusalCause(denial.to_string()));
+    let mut refusal = identity::denied(match denial {
+        Denial::Deny(_, Some(Mismatch::Failed(_))) => reasons::RULE_FAILED,
+        Denial::Scopes(..) => Reason::ScopeMissing,
+        _ => Reason::RuleDenied,
+    });
+    if let Denial::Scopes(_, scopes) = denial {
         let challenge = format!(r#"Bearer error="insufficient_scope", scope="{}""#, scopes.join(" "));
         refusal
             .headers

@@ -12,7 +12,7 @@ use model::Name;
 use crate::{
     BuildContext, CONSUMER_HEADER, Declaration, Dependence, Exchange, Policy, Shadow, Stage, Verdict,
     catalog::Registration,
-    notes::PersonalChanges,
+    notes::{PersonalChanges, RefusalCause},
     request::{exchange::Counting, snapshot::Snapshot},
     stats::PolicyStats,
 };
@@ -156,6 +156,7 @@ impl CompiledPolicy {
     ) {
         let (policy, reason, detail) = (&self.name, reason.as_str(), refusal.map(|refusal| &*refusal.detail));
         tracing::debug!(target: DIAGNOSTIC, %policy, reason, detail, "a request would be refused");
+        exchange.hooks.notes.remove::<RefusalCause>();
         exchange.remove_headers(&self.declaration.identity_headers);
         if exchange.caller.take_if(|caller| caller.found_by.as_ref() == Some(decider)).is_some() {
             exchange.headers.remove(CONSUMER_HEADER);

@@ -36,3 +36,8 @@ pub struct PersonalChanges {
 /// them, and shows them to viewers.
 #[derive(Debug, Clone, Default)]
 pub struct AcceptedIds(pub Vec<HeaderValue>);
+
+/// Why the policy refuses the request, such as the rule that has matched. `gwctl request` shows it to
+/// viewers, so it must not contain values of the request. The client never gets it.
+#[derive(Debug, Clone)]
+pub struct RefusalCause(pub String);

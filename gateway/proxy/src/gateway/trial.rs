@@ -130,12 +130,12 @@ async fn run_untimed(
     gateway.drain(Duration::ZERO).await;
     // The request has ended now, so its record is complete.
     let failed = failures.list(&ListFailedRequests::default()).pop();
-    let (policy, reason) = failed.map(|failed| (failed.policy, failed.reason)).unwrap_or_default();
+    let (policy, cause, reason) = failed.map(|one| (one.policy, one.cause, one.reason)).unwrap_or_default();
     if let Some(relay) = relay {
         relay.drain(Duration::ZERO).await;
     }
     let mut trial =
-        Trial { route, policy, reason, calls: log.into_calls(), problems: problems.take(), response };
+        Trial { route, policy, cause, reason, calls: log.into_calls(), problems: problems.take(), response };
     secrets.hide_in(&mut trial);
     Ok(trial)
 }

@@ -14,7 +14,7 @@ use policy::{
     caller::{Caller, HiddenCredentials},
     facts::RequestCopy,
     host::{GroupedPolicy, Resume, RoutedRequest},
-    notes::AcceptedIds,
+    notes::{AcceptedIds, RefusalCause},
 };
 use upstream::retry::ClientMethod;
 
@@ -154,6 +154,9 @@ fn record_decision(ending: &mut Ending, plan: &Plan, policy: &Name, decided: &Re
 fn record_chain(ending: &mut Ending, exchange: &mut Exchange<'_>, refused: Option<&Refused<'_>>) {
     if let Some(policy) = refused.and_then(|refused| refused.policy) {
         ending.record.trail.set_policy(policy);
+        if let Some(RefusalCause(cause)) = exchange.hooks.notes.get::<RefusalCause>() {
+            ending.record.trail.set_cause(cause);
+        }
     }
     if let Some(policy) = exchange.caller.as_ref().and_then(|caller| caller.found_by.as_ref())
         && let Some(details) = &mut ending.record.details

@@ -1,7 +1,10 @@
 //! Evaluates the conditions (`when`) of a route's upstreams, after its policies.
 
 use expression::Reason;
-use gateway_core::message::{error::ErrorResponse, reading::Ambiguous};
+use gateway_core::{
+    message::{error::ErrorResponse, reading::Ambiguous},
+    support::DIAGNOSTIC,
+};
 use policy::{BodyUse, Exchange, Verdict, host::Resume};
 
 use super::{Rejection, authorize::decide, services::Services};
@@ -35,7 +38,11 @@ impl Services {
                 {
                     Err(Ambiguous::in_body("the body has too many parts to choose an upstream"))
                 }
-                result => Ok(result.unwrap_or(false)),
+                Err(failure) => {
+                    tracing::debug!(target: DIAGNOSTIC, %failure, "the condition of an upstream has failed");
+                    Ok(false)
+                }
+                Ok(is_true) => Ok(is_true),
             });
         let selected = selected.map_err(|ambiguous| Rejection::Refusal(ambiguous.refusal()))?;
         selected.ok_or(Rejection::Error(ErrorResponse::NO_ROUTE))

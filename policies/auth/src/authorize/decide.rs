@@ -1,57 +1,78 @@
 //! Applies the rules to a request.
 
-use policy::{BodyUse, Exchange, Reason, message::reading::Ambiguous};
+use expression::Failure;
+use policy::{BodyUse, Exchange, message::reading::Ambiguous};
 
 use super::{Authorize, IfUndecidable, Mismatch, Rule};
 
 /// Why the rules don't let a request pass.
 pub(super) enum Objection<'p> {
-    /// The rules refuse the request. It lacks these scopes.
-    Denied(Reason, &'p [Box<str>]),
+    /// The rules refuse the request.
+    Denied(Denial<'p>),
     /// A rule needs the body in this form.
     UnreadBody(BodyUse),
     /// A rule has used an ambiguous member of the body. No other rule can allow the request.
     AmbiguousBody(Ambiguous),
 }
 
+/// The rule that refuses a request. The numbers are indexes in `deny` or `allow`.
+pub(super) enum Denial<'p> {
+    /// A rule of `deny` matches, or has a field that can't be decided.
+    Deny(usize, Option<Mismatch>),
+    /// A rule of `allow` matches, except for these scopes.
+    Scopes(usize, &'p [Box<str>]),
+    /// No rule of `allow` matches. Has the first rule whose `when` has failed.
+    NotAllowed(Option<(usize, Failure)>),
+    /// The request has too many method overrides to check them all.
+    TooManyMethods,
+}
+
 impl Authorize {
     /// Checks the request as if it had this method. The first matching rule decides, so the body is
     /// only needed if the request gets as far as a rule that uses it.
     pub(super) fn check(&self, exchange: &Exchange<'_>, method: &str) -> Result<(), Objection<'_>> {
-        for rule in &self.deny {
-            if rule.matches_scopes(exchange) && rule.matches(exchange, method, IfUndecidable::Matches)? {
-                return Err(Objection::Denied(Reason::RuleDenied, &[]));
-            }
+        for (at, rule) in self.deny.iter().enumerate().filter(|(_, rule)| rule.matches_scopes(exchange)) {
+            let doubt = match rule.compare(exchange, method, IfUndecidable::Matches)? {
+                None if rule.addresses.is_some() && exchange.client.exact().is_none() => {
+                    Some(Mismatch::Addresses)
+                }
+                doubt @ (None | Some(Mismatch::Failed(_) | Mismatch::AmbiguousHead(_))) => doubt,
+                Some(_) => continue,
+            };
+            return Err(Objection::Denied(Denial::Deny(at, doubt)));
         }
         let Some(allow) = &self.allow else { return Ok(()) };
-        // The scopes of the first rule that matches in all other fields.
-        let mut missing: Option<&[Box<str>]> = None;
-        for rule in allow {
+        // The first rule that matches in all fields except `scopes`, and the first that fails.
+        let (mut missing, mut failed) = (None, None);
+        for (at, rule) in allow.iter().enumerate() {
             let has_scopes = rule.matches_scopes(exchange);
-            if (has_scopes || missing.is_none()) && rule.matches(exchange, method, IfUndecidable::Differs)? {
-                if has_scopes {
-                    return Ok(());
-                }
-                missing = Some(&rule.scopes);
+            if !has_scopes && missing.is_some() {
+                continue;
+            }
+            match rule.compare(exchange, method, IfUndecidable::Differs)? {
+                None if has_scopes => return Ok(()),
+                None => missing = Some(Denial::Scopes(at, &rule.scopes)),
+                Some(Mismatch::Failed(failure)) => failed = failed.or(Some((at, failure))),
+                Some(_) => {}
             }
         }
-        let reason = if missing.is_some() { Reason::ScopeMissing } else { Reason::RuleDenied };
-        Err(Objection::Denied(reason, missing.unwrap_or_default()))
+        Err(Objection::Denied(missing.unwrap_or(Denial::NotAllowed(failed))))
     }
 }
 
 impl Rule {
-    /// True if the request matches all fields except `scopes`.
-    fn matches(
+    /// Returns the first field except `scopes` that the request does not match. Fails if the body
+    /// prevents a decision.
+    fn compare(
         &self,
         exchange: &Exchange<'_>,
         method: &str,
         doubt: IfUndecidable,
-    ) -> Result<bool, Objection<'_>> {
+    ) -> Result<Option<Mismatch>, Objection<'_>> {
         match self.mismatch(exchange, method, doubt) {
             Some(Mismatch::UnreadBody) => Err(Objection::UnreadBody(self.body)),
             Some(Mismatch::AmbiguousBody(ambiguous)) => Err(Objection::AmbiguousBody(ambiguous)),
-            mismatch => Ok(mismatch.is_none()),
+            mismatch => Ok(mismatch),
         }
     }
 }

@@ -1,10 +1,12 @@
 //! Explains which rule decided a request.
 
+use std::fmt;
+
 use expression::Failure;
 use model::credential;
 use policy::Exchange;
 
-use super::{Authorize, IfUndecidable, Mismatch, Rule, TooManyMethods};
+use super::{Authorize, Denial, IfUndecidable, Mismatch, Objection, Rule, TooManyMethods};
 use crate::sentence::{list, quoted};
 
 /// The maximum number of rules in an explanation.
@@ -20,15 +22,13 @@ impl Authorize {
                 format!("a target can read the method as {method}, and then {rule}")
             }
             Ok(_) => self.explain_decision_for(exchange, exchange.method.as_str()),
-            Err(TooManyMethods) => "the request has too many method overrides".to_owned(),
+            Err(TooManyMethods) => Denial::TooManyMethods.to_string(),
         }
     }
 
     fn explain_decision_for(&self, exchange: &Exchange<'_>, method: &str) -> String {
-        if let Some(at) = self.deny.iter().position(|rule| rule.denies(exchange, method)) {
-            let doubt = self.deny[at].mismatch(exchange, method, IfUndecidable::Differs);
-            let doubt =
-                doubt.map(|doubt| format!(", because {}", self.deny[at].describe(doubt, exchange, method)));
+        if let Err(Objection::Denied(Denial::Deny(at, doubt))) = self.check(exchange, method) {
+            let doubt = doubt.map(|doubt| format!(", because {}", doubt.describe(exchange, method)));
             return format!("`deny[{at}]` refuses it{}", doubt.unwrap_or_default());
         }
         let Some(allow) = &self.allow else { return "no rule of `deny` matches".to_owned() };
@@ -48,7 +48,7 @@ impl Rule {
     /// Explains why the rule does not match a request, or returns `None` if it does.
     fn explain(&self, exchange: &Exchange<'_>, method: &str) -> Option<String> {
         if let Some(mismatch) = self.mismatch(exchange, method, IfUndecidable::Differs) {
-            return Some(self.describe(mismatch, exchange, method));
+            return Some(mismatch.describe(exchange, method));
         }
         let token = exchange.caller.as_ref().and_then(|caller| caller.token.as_ref());
         let missing =
@@ -56,35 +56,53 @@ impl Rule {
         let missing = list(missing.map(|scope| quoted(scope)), "and");
         (!missing.is_empty()).then(|| format!("the token lacks the scope {missing}"))
     }
+}
 
+impl Mismatch {
     /// Describes a mismatched field.
-    fn describe(&self, mismatch: Mismatch, exchange: &Exchange<'_>, method: &str) -> String {
-        match mismatch {
-            Mismatch::Methods => format!("the method is {method}"),
-            Mismatch::Groups if exchange.groups().is_empty() => "the caller is in no group".to_owned(),
-            Mismatch::Groups => {
+    fn describe(&self, exchange: &Exchange<'_>, method: &str) -> String {
+        match self {
+            Self::Methods => format!("the method is {method}"),
+            Self::Groups if exchange.groups().is_empty() => "the caller is in no group".to_owned(),
+            Self::Groups => {
                 let groups = exchange.groups().iter().map(|group| quoted(group.as_str()));
                 format!("the caller is only in {}", list(groups, "and"))
             }
-            Mismatch::Consumers => match exchange.caller.as_ref().and_then(|caller| caller.consumer.as_ref())
-            {
+            Self::Consumers => match exchange.caller.as_ref().and_then(|caller| caller.consumer.as_ref()) {
                 Some(consumer) => format!("the caller is `{consumer}`"),
                 None => "the caller is no consumer".to_owned(),
             },
-            Mismatch::Addresses => match exchange.client.exact() {
+            Self::Addresses => match exchange.client.exact() {
                 Some(client) => format!("the client's address is {client}"),
                 None => "the client's address can't be read".to_owned(),
             },
-            Mismatch::UnreadBody => "`when` needs the body".to_owned(),
-            Mismatch::AmbiguousBody(ambiguous) => ambiguous.to_string(),
-            Mismatch::When => {
-                let method = self.effective_method(exchange, method);
-                match self.when.as_ref().map(|program| exchange.condition(program, method)) {
-                    Some(Err(ambiguous)) => ambiguous.to_string(),
-                    Some(Ok(Err(failure))) => format!("`when` has failed: {}", without_literals(&failure)),
-                    _ => "`when` is false".to_owned(),
-                }
+            Self::UnreadBody => "`when` needs the body".to_owned(),
+            Self::AmbiguousBody(ambiguous) | Self::AmbiguousHead(ambiguous) => ambiguous.to_string(),
+            Self::Failed(failure) => format!("`when` has failed: {}", without_literals(failure)),
+            Self::When => "`when` is false".to_owned(),
+        }
+    }
+}
+
+/// The text for the record of a request. Viewers can read it, so it has no values of the request.
+impl fmt::Display for Denial<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Deny(at, None) => write!(f, "`deny[{at}]` matches"),
+            Self::Deny(at, Some(Mismatch::Failed(failure))) => {
+                write!(f, "`deny[{at}].when` has failed: {}", without_literals(failure))
             }
+            Self::Deny(at, Some(Mismatch::Addresses)) => {
+                write!(f, "`deny[{at}]` may match, because the client's address can't be read")
+            }
+            Self::Deny(at, Some(_)) => write!(f, "`deny[{at}]` may match, because the request is ambiguous"),
+            Self::Scopes(at, _) => write!(f, "the token lacks a scope of `allow[{at}]`"),
+            Self::NotAllowed(None) => f.write_str("no rule of `allow` matches"),
+            Self::NotAllowed(Some((at, failure))) => {
+                let failure = without_literals(failure);
+                write!(f, "no rule of `allow` matches, and `allow[{at}].when` has failed: {failure}")
+            }
+            Self::TooManyMethods => f.write_str("the request has too many method overrides"),
         }
     }
 }

@@ -3,11 +3,12 @@ use http::HeaderValue;
 use policy::{
     Exchange, Reason,
     caller::{AccessToken, Caller},
+    notes::RefusalCause,
 };
 use serde_json::json;
-use testkit::run;
+use testkit::{empty_plan, run, run_in};
 
-use crate::KIT;
+use crate::{KIT, reasons};
 
 /// A caller in the group `ops` with a token that has the scope `orders.read`.
 fn caller() -> Caller<'static> {
@@ -67,15 +68,40 @@ fn deny_comes_first_and_a_missing_scope_is_named() {
 #[test]
 fn in_doubt_a_request_is_refused() {
     let fails = json!([{"when": "caller.claims.none == 1"}]);
-    for key in ["allow", "deny"] {
-        assert_eq!(
-            decide(json!({key: fails}), |exchange| exchange.caller = Some(caller())),
-            Err(Reason::RuleDenied)
-        );
-        assert_eq!(decide(json!({key: fails}), |_| ()), Err(Reason::RuleDenied));
+    for (key, reason) in [("allow", Reason::RuleDenied), ("deny", reasons::RULE_FAILED)] {
+        assert_eq!(decide(json!({key: fails}), |exchange| exchange.caller = Some(caller())), Err(reason));
+        assert_eq!(decide(json!({key: fails}), |_| ()), Err(reason));
     }
     assert_eq!(decide(json!({"allow": [{"groups": ["ops"]}]}), |_| ()), Err(Reason::RuleDenied));
     assert_eq!(decide(json!({"allow": [{"groups": ["ops"]}], "shadow": true}), |_| ()), Ok(()));
+}
+
+#[test]
+fn the_cause_names_the_rule_and_tells_a_failure_from_a_match() {
+    let (other, fails) = (json!({"methods": ["PUT"]}), json!({"when": "caller.claims.none == 'hush'"}));
+    for (mut spec, expected) in [
+        (json!({"deny": [other, {"groups": ["ops"]}]}), Some("`deny[1]` matches")),
+        (json!({"deny": [other, fails]}), Some("`deny[1].when` has failed: `caller.claims")),
+        (json!({"allow": [other]}), Some("no rule of `allow` matches")),
+        (json!({"allow": [other, fails]}), Some("`allow[1].when` has failed: `caller.claims")),
+        (json!({"allow": [fails, {"scopes": ["b"]}]}), Some("lacks a scope of `allow[1]`")),
+        (json!({"allow": [fails, {"groups": ["ops"]}]}), None),
+        (json!({"deny": [fails], "shadow": true}), None),
+    ] {
+        spec["type"] = json!("authorize");
+        let (policy, mut cause) = (KIT.policy(&spec.to_string()).unwrap(), None);
+        let result = run_in(
+            &empty_plan(),
+            &policy,
+            |exchange| exchange.caller = Some(caller()),
+            |exchange| cause = exchange.hooks.notes.get::<RefusalCause>().map(|cause| cause.0.clone()),
+        );
+        assert_eq!(cause.is_some(), expected.is_some(), "{spec}");
+        if let Some((cause, expected)) = cause.zip(expected) {
+            assert!(cause.contains(expected) && !cause.contains("hush"), "{cause}");
+            assert!(!result.unwrap_err().detail.contains('['), "{spec}");
+        }
+    }
 }
 
 #[test]

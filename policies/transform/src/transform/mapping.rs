@@ -264,7 +264,10 @@ impl Mapping {
         let reads_caller = || when.program.names().iter().any(|name| name.root() == "caller");
         match Decision::new(&when.program, facts.request).condition(facts, COST_ON_WORKER) {
             Ok(Ok(applies)) => Some(applies),
-            Ok(Err(failure)) if !failure.is_cost() => (!reads_caller()).then_some(false),
+            Ok(Err(failure)) if !failure.is_cost() => {
+                tracing::debug!(target: DIAGNOSTIC, %failure, "a condition has failed");
+                (!reads_caller()).then_some(false)
+            }
             // Defer to `run`, which has a larger budget and refuses an ambiguous request.
             _ => Some(true),
         }

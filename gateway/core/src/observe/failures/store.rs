@@ -113,6 +113,7 @@ impl Failure {
             grpc_status: (trail.grpc_status != 0).then_some(trail.grpc_status),
             reason: outcome.reason.map(|reason| reason.as_str().to_owned()),
             policy: text(&trail.policy),
+            cause: text(&trail.cause),
             bytes_in: outcome.bytes_in,
             bytes_out: outcome.bytes_out,
             attempts: self.describe_attempts(),

@@ -50,6 +50,8 @@ pub struct Trail {
     pub(crate) consumer: Span,
     /// The policy that has refused or failed the request.
     pub(crate) policy: Span,
+    /// What that policy says about its refusal.
+    pub(crate) cause: Span,
     /// The policy that has waited longest, and the time of its waits.
     slowest_policy: Span,
     policy_wait: Duration,
@@ -243,6 +245,11 @@ impl Trail {
     /// Records the policy that has refused or failed the request.
     pub fn set_policy(&mut self, policy: &Name) {
         self.policy = self.push(policy.as_str());
+    }
+
+    /// Records what the policy says about its refusal, such as the rule that has matched.
+    pub fn set_cause(&mut self, cause: &str) {
+        self.cause = self.push(cause);
     }
 
     /// Records a wait of a policy, such as for the answer of its service.
