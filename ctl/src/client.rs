@@ -5,6 +5,7 @@ mod addresses;
 mod call;
 pub(crate) mod context;
 mod hint;
+mod legend;
 pub(crate) mod local;
 pub(crate) mod members;
 mod node_names;

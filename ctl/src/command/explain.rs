@@ -50,9 +50,14 @@ impl Explain {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let (request, origins) = self.read()?;
-        let explanation = global.client()?.call_with(&api::Explain {}, &request).await;
+        let client = global.client()?;
+        let explanation = client.call_with(&api::Explain {}, &request).await;
         let explanation = explanation.map_err(|failure| origins.locate_errors(failure))?;
-        output::print(global.output, &explanation, format_explanation)
+        let mut legend = client.legend(global.output).await;
+        output::print(global.output, &explanation, |explanation| {
+            let of_policies = explanation.policies.iter().filter_map(|policy| policy.reason.as_ref());
+            format_explanation(explanation) + &legend.explain(explanation.reason.iter().chain(of_policies))
+        })
     }
 
     /// Reads the request and its files. Also returns the locations of the document's objects.

@@ -37,8 +37,13 @@ impl Request {
         let client = global.client()?;
         let found = client.call(&GetFailedRequest { id: self.id.trim().to_owned() }).await?;
         let names = client.node_names().await;
+        let mut legend = client.legend(global.output).await;
         output::print(global.output, &found, |found| {
-            join(found.items.iter().map(|request| describe(request, &names.name(request.node_id))), "\n")
+            let attempts =
+                found.items.iter().flat_map(|request| &request.attempts).map(|attempt| &attempt.reason);
+            let reasons = found.items.iter().map(|request| &request.reason).chain(attempts);
+            let requests = found.items.iter().map(|request| describe(request, &names.name(request.node_id)));
+            join(requests, "\n") + &legend.explain(reasons.flatten())
         })
     }
 }
@@ -88,7 +93,12 @@ impl Requests {
             let silent = join(found.silent.iter().map(|node| names.name(*node)), ", ");
             output::note(&sanitize(&format!("No answer from {silent}: some requests may be missing.")));
         }
-        output::print(global.output, &found, list)
+        let mut legend = client.legend(global.output).await;
+        output::print(global.output, &found, list)?;
+        // Scripts read the table from standard output.
+        let reasons = found.items.iter().filter_map(|request| request.reason.as_ref());
+        legend.explain(reasons).lines().for_each(output::note);
+        Ok(())
     }
 }
 
@@ -151,6 +161,7 @@ fn describe(request: &FailedRequest, node: &str) -> String {
         ("Upstream", request.upstream.clone()),
         ("Status", Some(format!("{}{source}", status.trim_end()))),
         ("Refused by", request.policy.as_ref().map(|policy| format!("policy {policy}"))),
+        ("Cause", request.cause.clone()),
         ("Took", Some(duration(request.duration_ms))),
         ("Bodies", Some(format!("{bytes_in} bytes in, {bytes_out} bytes out"))),
         ("Findings", is_firewall.then(|| format!("gwctl waf explain {request_id}"))),

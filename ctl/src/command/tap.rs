@@ -94,6 +94,7 @@ impl Tap {
         let (when, body) = (self.condition(), self.body.unwrap_or_default());
         let tap = StartTap { when, duration: Some(self.duration), headers: self.headers, body };
         let layout = Layout::new(client.node_names().await, terminal_width());
+        let mut legend = client.legend(global.output).await;
         let mut download = client.download(&tap).await?;
         let duration = duration::format(self.duration);
         output::note(&format!("Watching all nodes for {duration}. Press Ctrl-C to stop."));
@@ -111,7 +112,11 @@ impl Tap {
                     .map_err(|error| Failure::refused(format!("the node's response is invalid: {error}")))?;
                 match line {
                     TapLine::Notice(notice) => output::note(&sanitize(&notice.notice)),
-                    TapLine::Request(request) if print(&request, global.output, &layout)? => count += 1,
+                    TapLine::Request(request) if print(&request, global.output, &layout)? => {
+                        count += 1;
+                        let reason = request.line.get("reason").and_then(Value::as_str);
+                        legend.explain(reason).trim_start().lines().for_each(output::note);
+                    }
                     TapLine::Request(_) => return Ok(()),
                 }
             }

@@ -132,7 +132,12 @@ impl Traffic {
             let found = related_problems(&client, traffic).await?;
             problems = found.iter().map(|one| doctor::headline(one, line_width())).collect();
         }
-        output::print(global.output, &report, |report| format::report(report, &names, &problems))
+        let mut legend = String::new();
+        if report.by.starts_with("reason") {
+            let mut all = client.legend(global.output).await;
+            legend = all.explain(report.rows.iter().filter_map(|row| row.keys.first()));
+        }
+        output::print(global.output, &report, |report| format::report(report, &names, &problems) + &legend)
     }
 }
 

@@ -36,9 +36,11 @@ impl Try {
         let (ExplainRequest { method, url, headers, body, document, .. }, origins) = self.request.read()?;
         let responses = self.response.iter().map(|text| response(text)).collect::<Result<_, Failure>>()?;
         let request = TrialRequest { method, url, headers, body, responses, write: self.write, document };
-        let trial = global.client()?.call_with(&TryRequest {}, &request).await;
+        let client = global.client()?;
+        let trial = client.call_with(&TryRequest {}, &request).await;
         let trial = trial.map_err(|failure| origins.locate_errors(failure))?;
-        output::print(global.output, &trial, text)
+        let mut legend = client.legend(global.output).await;
+        output::print(global.output, &trial, |trial| text(trial) + &legend.explain(reason(trial)))
     }
 }
 
@@ -71,16 +73,25 @@ fn parse(text: &str) -> Result<TrialResponse, String> {
     Ok(TrialResponse { status, headers: headers.collect::<Result<_, String>>()?, body: body.to_owned() })
 }
 
+/// False if a request was held back. The client's response is then unknown.
+fn is_sent(trial: &Trial) -> bool {
+    trial.calls.iter().all(|call| call.source != TrialSource::NotSent)
+}
+
+/// Returns the reason, unless it only comes from a request that was held back.
+fn reason(trial: &Trial) -> Option<&str> {
+    trial.reason.as_deref().filter(|_| trial.policy.is_some() || is_sent(trial))
+}
+
 fn text(trial: &Trial) -> String {
-    // Without a response from the target, the client's response is unknown.
-    let is_sent = trial.calls.iter().all(|call| call.source != TrialSource::NotSent);
     let mut text = match &trial.route {
         Some(route) => format!("Route {route}\n"),
         None => "No route matches this request.\n".to_owned(),
     };
-    if let Some((policy, reason)) = trial.policy.as_ref().zip(trial.reason.as_ref()) {
-        text.push_str(&format!("Refused by the policy {} ({})\n", sanitize(policy), sanitize(reason)));
-    } else if let Some(reason) = trial.reason.as_ref().filter(|_| is_sent) {
+    if let Some((policy, reason)) = trial.policy.as_ref().zip(reason(trial)) {
+        let cause = trial.cause.as_ref().map(|cause| format!(": {}", sanitize(cause))).unwrap_or_default();
+        text.push_str(&format!("Refused by the policy {} ({}){cause}\n", sanitize(policy), sanitize(reason)));
+    } else if let Some(reason) = reason(trial) {
         text.push_str(&format!("Refused or failed by the gateway ({})\n", sanitize(reason)));
     }
     for call in &trial.calls {
@@ -90,7 +101,7 @@ fn text(trial: &Trial) -> String {
         text.push_str("\nProblems:\n");
         trial.problems.iter().for_each(|problem| text.push_str(&format!("  {}\n", sanitize(problem))));
     }
-    if is_sent {
+    if is_sent(trial) {
         text.push_str("\nThe client gets:\n");
         text.push_str(&message(&trial.response));
     }

@@ -67,3 +67,32 @@ fn failed_requests_are_found_by_their_ids_and_by_filters() {
     cluster.nodes[1].stop();
     gwctl.fails("request 0123", 3, &format!("may be on a node that did not answer: {name}#{second}."));
 }
+
+#[test]
+fn commands_explain_the_reasons_that_they_show() {
+    let dir = tempfile::tempdir().unwrap();
+    let (cluster, gwctl) = formed(dir.path());
+    let rules = json!([{"methods": ["PUT"]}, {"when": "request.headers.tenant == 'a'"}]);
+    let document = json!({
+        "version": 1,
+        "policies": {"may": {"type": "authorize", "deny": rules}},
+        "routes": {"r": {"match": [{"path": {"prefix": "/"}}], "policies": ["may"], "respond": {"status": 200}}},
+    });
+    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+    let problem = http::get(cluster.nodes[0].proxy, "/", &[]).unwrap().json();
+    assert!(problem["code"] == "denied" && !problem.to_string().contains("tenant"), "{problem}");
+    let request = format!("request {}", problem["request_id"].as_str().unwrap());
+    let is_explained = |text: &str| text.contains("rule_failed: The `when`") && text.contains("Next: ");
+    for command in [&*request, "route try GET http://a/", "route explain GET http://a/"] {
+        let shown = until(command, || Some(gwctl.run(command)).filter(|ran| ran.code == 0)).out;
+        assert!(
+            is_explained(&shown) && shown.contains("`deny[1]") && shown.contains("has failed"),
+            "{shown}"
+        );
+    }
+    until("traffic has a legend", || is_explained(&gwctl.run("traffic --by reason").out).then_some(()));
+    assert!(is_explained(&gwctl.run("requests").err));
+    for format in ["json", "csv"] {
+        assert!(!gwctl.must(&format!("traffic --by reason -o {format}")).contains("Next: "));
+    }
+}

@@ -180,12 +180,15 @@ fn describe_own(incident: &Incident, route: &Name, rise: &str) -> FoundProblem {
         (_, Some(consumer), _) => format!("gwctl requests --consumer {consumer}"),
         (.., Some(policy)) if *symptom == Symptom::Slow => format!("gwctl policy get {policy}"),
         _ if *symptom == Symptom::Slow => format!("gwctl traffic --route {route} --by target"),
-        _ if failure.reason.as_deref() == Some(Reason::NoTarget.as_str()) => {
-            "gwctl targets shows drains, and gwctl upstream undrain ends them".to_owned()
-        }
         _ => format!("gwctl requests --route {route}"),
     };
-    let next = format!("{next}. If this is intended: gwctl doctor --accept {route}");
+    let reason = failure.reason.as_deref().filter(|_| *symptom != Symptom::Slow);
+    let (clients, advice) = match Reason::all().find(|known| Some(known.as_str()) == reason).map(Reason::help)
+    {
+        Some(help) => (format!("{clients}. {}", help.meaning.trim_end_matches('.')), help.next + " "),
+        None => (clients.to_owned(), String::new()),
+    };
+    let next = format!("{next}. {advice}If this is intended: gwctl doctor --accept {route}");
     FoundProblem::new(ProblemKind::ErrorsUp, incident.cause().1, what, clients, next)
 }
 

@@ -121,6 +121,9 @@ fn a_composed_route_belongs_to_the_problem_of_its_upstream() {
         let found = find_problems(called);
         assert!(found.len() == 1 && found[0].routes.len() == 2, "{found:?}");
         assert!(found[0].what.contains("upstream demo has no available target"), "{found:?}");
+        let help = gateway::Reason::NoTarget.help();
+        assert!(found[0].clients.contains(help.meaning.trim_end_matches('.')), "{found:?}");
+        assert!(found[0].next.contains(&help.next), "{found:?}");
     }
     assert_eq!(find_problems(&["accounts", "billing"]).len(), 2);
 }

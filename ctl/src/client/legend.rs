@@ -1,0 +1,58 @@
+//! Explains the reasons that a command shows. The node has the texts, because its policy types can
+//! add reasons.
+
+use model::api::{ListReasons, ReasonHelp};
+
+use super::Client;
+use crate::{
+    output::{Format, fit::line_width},
+    text::paragraph,
+};
+
+/// The reasons that are not explained yet.
+#[derive(Debug, Default)]
+pub(crate) struct Legend(Vec<ReasonHelp>);
+
+impl Client {
+    /// Fetches the texts of the reasons. The legend is empty if the output is for programs, or if the
+    /// request fails.
+    pub(crate) async fn legend(&self, format: Format) -> Legend {
+        if format != Format::Table {
+            return Legend::default();
+        }
+        Legend(Box::pin(self.call(&ListReasons {})).await.map(|list| list.items).unwrap_or_default())
+    }
+}
+
+impl Legend {
+    /// Formats the meaning and the next step of each reason, unless an earlier call has.
+    pub(crate) fn explain(&mut self, reasons: impl IntoIterator<Item: AsRef<str>>) -> String {
+        let mut text = String::new();
+        for reason in reasons {
+            let Some(at) = self.0.iter().position(|help| help.reason == reason.as_ref()) else { continue };
+            let ReasonHelp { reason, meaning, next, .. } = self.0.swap_remove(at);
+            text.push('\n');
+            text += &paragraph("", &format!("{reason}: {meaning}"), line_width());
+            text += &paragraph("    ", &format!("Next: {next}"), line_width());
+        }
+        text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_reason_that_occurs_is_explained_once() {
+        let help = |reason: &str| ReasonHelp {
+            reason: reason.to_owned(),
+            code: "denied".to_owned(),
+            meaning: "It is late.".to_owned(),
+            next: "Hurry.".to_owned(),
+        };
+        let mut legend = Legend(vec![help("a"), help("b")]);
+        assert_eq!(legend.explain(["b", "(target)", "b"]), "\nb: It is late.\n    Next: Hurry.\n");
+        assert_eq!(legend.explain(["b"]), "");
+    }
+}
