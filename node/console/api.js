@@ -136,6 +136,9 @@ export const failedRequests = (query) => get("requests", query);
 export const drain = (verb, upstream, target, message) =>
   request("POST", `upstreams/${segment(upstream)}/${verb}`, { query: { message }, body: { target } });
 
+/** @returns {Promise<Api.ReasonHelpList>} */
+export const reasons = () => get("reasons");
+
 /** @param {string} id @returns {Promise<Api.FailedRequests>} */
 export const failedRequest = (id) => get(`requests/${segment(id)}`);
 
@@ -182,7 +185,7 @@ export const audit = () => get("audit", { limit: 500 });
 /** @returns {Promise<Api.RefusalReport>} */
 export const refusals = () => get("audit/refused", { limit: 500 });
 
-/** @param {{method: string, url: string, headers: string[][]}} body @returns {Promise<Api.Explanation>} */
+/** @param {{method: string, url: string, headers: string[][], body: string}} body @returns {Promise<Api.Explanation>} */
 export const explain = (body) => request("POST", "explain", { body });
 
 /** Without options, nothing is changed. @param {string} document @param {WriteOptions} [options] */

@@ -68,6 +68,7 @@ async function loadCluster() {
   });
   Object.assign(known, { cluster, offlineSince: undefined });
   clusterLoadedAt = Date.now();
+  known.reasons ??= (await api.reasons()).items;
 }
 
 async function load() {

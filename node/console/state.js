@@ -12,6 +12,8 @@ export const known = {
   cluster: undefined,
   /** @type {Api.RolloutStatus | undefined} */
   rollouts: undefined,
+  /** @type {Api.ReasonHelp[] | undefined} */
+  reasons: undefined,
   /** The last guard that this page has seen. @type {{revision: number, report?: Api.GuardReport, isDismissed?: boolean} | undefined} */
   guard: undefined,
   /** Since when no node answers, in seconds since 1970. @type {number | undefined} */

@@ -1,7 +1,17 @@
 // One consumer: its traffic, why it gets errors, whether a limit is near, and its keys.
 
 import * as api from "../api.js";
-import { badge, card, changeButton, examplesLink, heading, joined, named, notice } from "../parts/blocks.js";
+import {
+  badge,
+  card,
+  changeButton,
+  examplesLink,
+  heading,
+  joined,
+  legend,
+  named,
+  notice,
+} from "../parts/blocks.js";
 import { charts } from "../parts/chart.js";
 import { h } from "../parts/dom.js";
 import { count, gwctl, percent, relative } from "../parts/format.js";
@@ -49,7 +59,8 @@ export async function load() {
     ),
     refusals(reasons, limitsOf(name)),
     charts(series, false),
-    reasons.rows.length > 0 && card("Why requests fail", reasonTable(reasons)),
+    reasons.rows.length > 0 &&
+    card("Why requests fail", reasonTable(reasons), legend(reasons.rows.map((row) => row.keys[0]))),
     tableCard("Limits and quotas", {
       label: "Limits",
       rows: limitsOf(name),

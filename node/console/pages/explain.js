@@ -1,7 +1,7 @@
 // Which route matches a request, why the others do not, and what its policies decide.
 
 import * as api from "../api.js";
-import { badge, card, field, heading, joined, named, notice, withCode } from "../parts/blocks.js";
+import { badge, card, field, heading, joined, legend, named, notice, withCode } from "../parts/blocks.js";
 import { h } from "../parts/dom.js";
 import { gwctl, plural, sentence } from "../parts/format.js";
 import { table, tableCard } from "../parts/table.js";
@@ -14,18 +14,20 @@ const TONES = { passes: "good", refuses: "bad", would_refuse: "warn" };
 
 /** The lines of the headers. They are not in the URL, because they may contain a key. @type {string[]} */
 let headers = [];
+/** The body, which is not in the URL either. */
+let body = "";
 
 const method = () => parameter("method") || "GET";
 
 export const docs = "docs/reference/routes.md";
 export const title = () => "Explain";
 export const command = () =>
-  gwctl(["route", "explain", method(), parameter("url") || "URL"], { header: headers });
+  gwctl(["route", "explain", method(), parameter("url") || "URL"], { header: headers, data: body });
 
 export async function load() {
   const url = parameter("url");
   const pairs = headers.map((line) => [line.split(":")[0].trim(), line.split(":").slice(1).join(":").trim()]);
-  const result = url && await api.explain({ method: method(), url, headers: pairs }).catch((error) => {
+  const result = url && await api.explain({ method: method(), url, headers: pairs, body }).catch((error) => {
     // The form must stay, so that the user can correct the error.
     if (error instanceof api.Failure && error.status === 400) return error;
     throw error;
@@ -47,6 +49,7 @@ function form() {
     const data = new FormData(/** @type {HTMLFormElement} */ (event.currentTarget));
     const text = (/** @type {string} */ name) => String(data.get(name)).trim();
     headers = text("headers").split("\n").filter((line) => line.trim());
+    body = text("body");
     go(link({ method: text("method").toUpperCase(), url: text("url"), all: undefined }));
   }
   return h(
@@ -67,6 +70,7 @@ function form() {
       "Headers",
       h("textarea", { name: "headers", rows: 2, placeholder: "x-api-key: …" }, headers.join("\n")),
     ),
+    field("Body", h("textarea", { name: "body", rows: 2 }, body)),
     h("button", { class: "primary" }, "Explain"),
   );
 }
@@ -100,6 +104,7 @@ function answer(explanation) {
   const outcome = refusing
     ? [", but the policy ", named("policy", refusing.name), ` refuses it with ${refusing.status}.`]
     : `: ${action}`;
+  const reasons = legend([explanation.reason, ...policies.map((policy) => policy.reason)]);
   const other = tcp_route
     ? ["The TCP route ", named("tcp_route", tcp_route), " matches the connection."]
     : sentence(refused ?? "No route matches this request.");
@@ -110,6 +115,7 @@ function answer(explanation) {
         ["The route ", named("route", route), " matches this request", outcome],
       )
       : notice("bad", other),
+    reasons.length > 0 && card("Reasons", reasons),
     !!dropped &&
     notice("warn", `The setting underscores_in_headers is off, so the node drops ${dropped}.`),
     policies.length > 0 && tableCard("Policies, in execution order", {

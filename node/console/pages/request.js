@@ -1,7 +1,7 @@
 // The details of one failed or refused request.
 
 import * as api from "../api.js";
-import { badge, card, heading, named, notice, revisionLink } from "../parts/blocks.js";
+import { badge, card, heading, legend, named, notice, revisionLink, withCode } from "../parts/blocks.js";
 import { h } from "../parts/dom.js";
 import { count, duration, gwctl, relative, sentence } from "../parts/format.js";
 import { table } from "../parts/table.js";
@@ -62,6 +62,7 @@ function details(request) {
     ["Upstream", request.upstream && named("upstream", request.upstream)],
     ["Status", [status(request), !reason && source]],
     ["Refused by", policy && named("policy", policy)],
+    ["Cause", request.cause && withCode(request.cause)],
     ["Took", duration(request.duration_ms)],
     ["Bodies", `${count(request.bytes_in)} bytes in, ${count(request.bytes_out)} bytes out`],
     ["See also", [
@@ -78,6 +79,7 @@ function details(request) {
         { class: "request-facts" },
         shown.map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]),
       ),
+      legend([reason, ...attempts.map((attempt) => attempt.reason)]),
     ),
     attempts.length > 0 && card("Attempts", attemptTable(attempts)),
   ];

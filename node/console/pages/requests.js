@@ -1,7 +1,7 @@
 // The recent failed and refused requests of all nodes.
 
 import * as api from "../api.js";
-import { card, field, heading, named, notice } from "../parts/blocks.js";
+import { card, field, heading, legend, named, notice } from "../parts/blocks.js";
 import { h } from "../parts/dom.js";
 import { duration, gwctl, relative, sentence } from "../parts/format.js";
 import { table } from "../parts/table.js";
@@ -41,7 +41,9 @@ export async function load() {
       "Recent failed and refused requests, the newest first. To find one, paste its id into the search.",
     ),
     card("", form()),
-    found instanceof Error ? notice("bad", sentence(found.message)) : card("", list(found.items)),
+    found instanceof Error
+      ? notice("bad", sentence(found.message))
+      : card("", list(found.items), legend(found.items.map((request) => request.reason))),
   ];
 }
 

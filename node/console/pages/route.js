@@ -1,7 +1,7 @@
 // One route: its problems, canary, traffic, consumers, targets, config and history.
 
 import * as api from "../api.js";
-import { card, changeButton, examplesLink, heading, joined, named } from "../parts/blocks.js";
+import { card, changeButton, examplesLink, heading, joined, legend, named } from "../parts/blocks.js";
 import { charts } from "../parts/chart.js";
 import { figures, NO_REQUESTS, trafficTable } from "../parts/columns.js";
 import { h } from "../parts/dom.js";
@@ -72,6 +72,7 @@ export async function load() {
           "No request has failed.",
           (code) => ({ reason: code === "(respond)" ? "(target)" : code }),
         ),
+        legend(reasons.rows.map((row) => row.keys[0])),
       ),
       card(
         "Responses by status",

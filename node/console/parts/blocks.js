@@ -166,6 +166,12 @@ export const joined = (items) => items.map((item, at) => [at > 0 && ", ", item])
 export const withCode = (text) =>
   text.split("`").map((part, at) => at % 2 ? h("code", {}, part) : part.replaceAll(" %", "\u00a0%"));
 
+/** The meaning and the next step of each of these reasons. @param {(string | undefined)[]} reasons */
+export const legend = (reasons) =>
+  (known.reasons ?? []).filter(({ reason }) => reasons.includes(reason)).map(({ reason, meaning, next }) =>
+    h("p", { class: "remark" }, h("strong", {}, reason), withCode(`: ${meaning} Next: ${next}`))
+  );
+
 /** A bar for a share from 0 to 1. @param {number} part @param {Tone} tone */
 export function meter(part, tone = "plain") {
   return svg(

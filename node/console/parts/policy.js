@@ -2,7 +2,7 @@
 
 import * as api from "../api.js";
 import { link } from "../state.js";
-import { badge, card, changeButton } from "./blocks.js";
+import { badge, card, changeButton, legend } from "./blocks.js";
 import { h } from "./dom.js";
 import { count, percent, plural } from "./format.js";
 import { table } from "./table.js";
@@ -73,6 +73,7 @@ function decisions({ admitted, refused, would_refuse, reasons }, isShadow) {
         { name: "Requests", style: "number", cell: ([, number]) => count(number) },
       ],
     }),
+    legend(Object.keys(reasons)),
   );
 }
 
