@@ -30,7 +30,8 @@ pub(crate) async fn run(data: PathBuf, catalog: Catalog) -> anyhow::Result<()> {
     let openapi = admin::openapi_document(&catalog);
     let reasons: Vec<_> = Reason::all().map(Reason::help).collect();
     terminal::print(json!({
-        "schema": schema, "openapi": openapi, "settings": list_settings(), "metrics": metrics, "reasons": reasons
+        "schema": schema, "openapi": openapi, "settings": list_settings(), "metrics": metrics,
+        "reasons": reasons,
     }));
     Ok(())
 }

@@ -76,7 +76,7 @@ fn commands_explain_the_reasons_that_they_show() {
     let document = json!({
         "version": 1,
         "policies": {"may": {"type": "authorize", "deny": rules}},
-        "routes": {"r": {"match": [{"path": {"prefix": "/"}}], "policies": ["may"], "respond": {"status": 200}}},
+        "routes": {"r": {"policies": ["may"], "respond": {"status": 200}}},
     });
     cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
     let problem = http::get(cluster.nodes[0].proxy, "/", &[]).unwrap().json();

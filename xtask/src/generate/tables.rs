@@ -282,10 +282,12 @@ mod tests {
 
     #[test]
     fn a_reason_links_to_the_page_that_it_names() {
-        let help = json!({"reason": "a", "code": "b", "meaning": "C.", "next": "See docs/recipes/d.md#e-f."});
+        let help = json!({"reason": "a", "code": "b", "meaning": "C.", "next": "See docs/recipes/logs.md#access-log."});
         let table = Tables::new(&json!({"reasons": [help]})).reasons();
         assert!(
-            table.ends_with("| `a`<br>code `b` | C.<br>→ See [e f](../recipes/d.md#e-f). |\n"),
+            table.ends_with(
+                "| `a`<br>code `b` | C.<br>→ See [access log](../recipes/logs.md#access-log). |\n"
+            ),
             "{table}"
         );
     }

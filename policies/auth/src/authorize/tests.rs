@@ -6,7 +6,7 @@ use policy::{
     notes::RefusalCause,
 };
 use serde_json::json;
-use testkit::{empty_plan, run, run_in};
+use testkit::{run, run_in};
 
 use crate::{KIT, reasons};
 
@@ -91,7 +91,7 @@ fn the_cause_names_the_rule_and_tells_a_failure_from_a_match() {
         spec["type"] = json!("authorize");
         let (policy, mut cause) = (KIT.policy(&spec.to_string()).unwrap(), None);
         let result = run_in(
-            &empty_plan(),
+            &KIT.plan(),
             &policy,
             |exchange| exchange.caller = Some(caller()),
             |exchange| cause = exchange.hooks.notes.get::<RefusalCause>().map(|cause| cause.0.clone()),
