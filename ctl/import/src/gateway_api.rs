@@ -3,6 +3,7 @@
 
 mod attached;
 mod filter;
+mod listeners;
 mod tcp;
 
 use model::Kind;
@@ -90,29 +91,10 @@ fn refers_to(reference: &Node, from: &Node, to: &Node) -> bool {
 }
 
 impl<'m> Manifests<'m> {
-    /// Returns the listeners to which a route is attached.
-    fn listeners(&self, route: &Node) -> Vec<&'m Node> {
-        let mut listeners = Vec::new();
-        for parent in route.get("spec").into_iter().flat_map(|spec| spec.list("parentRefs")) {
-            let gateways = self
-                .objects
-                .iter()
-                .filter(|(kind, gateway)| *kind == "Gateway" && refers_to(parent, route, gateway));
-            let all =
-                gateways.flat_map(|(_, gateway)| gateway.get("spec")).flat_map(|spec| spec.list("listeners"));
-            listeners.extend(all.filter(|listener| {
-                let section =
-                    parent.text("sectionName").is_none_or(|name| listener.text("name") == Some(name));
-                section && parent.number("port").is_none_or(|port| listener.number("port") == Some(port))
-            }));
-        }
-        listeners
-    }
-
     /// Returns a rule for each match of a route.
     fn route(&mut self, kind: &str, route: &'m Node) -> Vec<Rule> {
         let Some(spec) = route.get("spec") else { return Vec::new() };
-        let listeners = self.listeners(route);
+        let Some(listeners) = self.listeners(route, spec) else { return Vec::new() };
         let protocols: Vec<&str> =
             listeners.iter().filter_map(|listener| listener.text("protocol")).collect();
         let scheme = match (protocols.contains(&"HTTP"), protocols.contains(&"HTTPS")) {

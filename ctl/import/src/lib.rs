@@ -13,6 +13,7 @@ mod field;
 mod gateway_api;
 mod host;
 mod kong;
+mod listener;
 mod nginx;
 mod node;
 mod openapi;

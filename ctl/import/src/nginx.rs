@@ -5,6 +5,7 @@ mod cache;
 mod condition;
 mod directives;
 mod include;
+mod listen;
 mod location;
 mod map;
 mod names;
@@ -54,7 +55,11 @@ pub fn nginx(file: &str, text: &str, files: &Files<'_>, options: &Options) -> Re
         let message = "this config has no `server`. To import everything: `nginx -T > all.conf`";
         return Err(Error::in_file(file, message));
     }
-    http.iter_mut().filter(|directive| directive.name == "server").for_each(server::replace_own_name);
+    for server in http.iter_mut().filter(|directive| directive.name == "server") {
+        listen::keep_most_public(server);
+        server::replace_own_name(server);
+        rewrite::number_groups(server);
+    }
     let mut nginx = Nginx { http: &http, files, output: Output::new(file, options), map_routes: 0 };
     for missing in http.iter().filter(|directive| directive.name == "include") {
         let text =
@@ -64,7 +69,8 @@ pub fn nginx(file: &str, text: &str, files: &Files<'_>, options: &Options) -> Re
     include::report_missing(&http, &mut nginx.output);
     for stream in directives.iter().filter(|directive| directive.name == "stream") {
         for server in stream.all("server") {
-            let text = "TCP needs a listener on each node: see `gwctl tcp-route add`";
+            let text = "TCP needs a listener on each node, which must be no more public than `listen`: see \
+                        `gwctl tcp-route add`";
             nginx.output.skip(&server.position, "stream", text);
         }
     }

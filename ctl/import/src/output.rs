@@ -1,5 +1,6 @@
 //! Builds the document.
 
+mod certificates;
 mod forwarding;
 mod route;
 mod skipped;
@@ -43,6 +44,7 @@ pub(crate) struct Output {
     closed: usize,
     /// The lines of the credentials script.
     script: Vec<String>,
+    certificates: Vec<certificates::Certificate>,
     /// Objects that the document refers to, but does not define.
     outside: Vec<(Kind, String)>,
 }
@@ -186,40 +188,9 @@ impl Output {
         self.script.push(format!("{command} <<'{end}'\n{}\n{end}", input.trim_end_matches('\n')));
     }
 
-    /// Adds a command for a certificate whose files are on the machine of the old gateway.
-    pub(crate) fn add_certificate(&mut self, preferred_name: &str, chain: &str, key: &str, options: &str) {
-        let (chain, key) = (text::shell(chain), text::shell(key));
-        self.set_certificate(preferred_name, &format!(" --chain {chain} --key {key}{options}"));
-    }
-
-    /// Adds a command that orders an ACME certificate for these hosts.
-    pub(crate) fn order_certificate(&mut self, hosts: &[String], position: &SourcePosition) {
-        if hosts.is_empty() || hosts.iter().any(|host| host.contains('*')) {
-            let text =
-                "certificates by ACME need hosts without wildcards: see `gwctl certificate add --help`";
-            return self.report_step(position, text);
-        }
-        let options: String = hosts.iter().map(|host| format!(" --host {}", text::shell(host))).collect();
-        self.set_certificate(&hosts[0], &format!(" --acme{options}"));
-    }
-
-    fn set_certificate(&mut self, preferred_name: &str, options: &str) {
-        let preferred_name = self.unique_name(Kind::Certificate, preferred_name);
-        if self.script.iter().any(|command| command.ends_with(options)) {
-            return;
-        }
-        let is_taken = |name: &String| {
-            let start = format!("gwctl certificate set {name} ");
-            self.script.iter().any(|command| command.starts_with(&start))
-        };
-        let names = std::iter::once(preferred_name.clone())
-            .chain((2..).map(|number| format!("{preferred_name}-{number}")));
-        let name = names.into_iter().find(|name| !is_taken(name)).unwrap_or_default();
-        self.script.push(format!("gwctl certificate set {name}{options}"));
-    }
-
     /// Completes the document and checks it.
     pub(crate) fn finish(mut self) -> Imported {
+        self.write_certificates();
         let value = self.value();
         for violation in self.violations(&value) {
             let position = self.position_of(&violation.path);

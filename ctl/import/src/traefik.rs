@@ -20,6 +20,7 @@ use self::{
 use crate::{
     Effect, Error, Imported, Options, SourcePosition,
     address::Address,
+    listener::INTERNAL,
     node::Node,
     order,
     output::{Output, Source},
@@ -86,26 +87,30 @@ pub fn traefik(
     let routers: Vec<_> =
         routers.map(|(name, router)| (name, router, Exposure::new(router, &sources.settings))).collect();
     let has_plain = routers.iter().any(|(.., exposure)| exposure.accepts_http());
-    let has_public = routers.iter().any(|(.., exposure)| !exposure.entry_points.is_empty());
+    let is_internal = |router: &Node| entry_point::is_internal(router, &sources.http, &sources.settings);
+    let has_public =
+        routers.iter().any(|(_, router, exposure)| !exposure.entry_points.is_empty() && !is_internal(router));
     if has_public {
         entry_point::report_redirections(&sources.settings, &mut output);
     }
     let mut traefik = Traefik { sources: &sources, output };
     let mut rules: Vec<(i64, Rule)> = Vec::new();
     for (name, router, mut exposure) in routers {
-        if exposure.entry_points.is_empty() {
-            if exposure.is_redirected {
-                let text = "the router is not needed, because its entry point redirects all requests";
-                traefik.output.findings.add_route(Effect::Changed, &router.position, text, unqualified(name));
-                continue;
-            }
+        if exposure.is_redirected {
+            let text = "the router is not needed, because its entry point redirects all requests";
+            traefik.output.findings.add_route(Effect::Changed, &router.position, text, unqualified(name));
+            continue;
+        }
+        if exposure.entry_points.is_empty() && !has_public {
             exposure = Exposure::unrecognised(router, &sources.settings);
-            if has_public || exposure.entry_points.is_empty() {
-                let text = "this router has an entry point of its own. If that is for port 80 or 443, import \
-                            the static config too. Otherwise give the router a host and a policy `ip`";
-                traefik.output.skip(&router.position, unqualified(name), text);
-                continue;
-            }
+        }
+        if exposure.entry_points.is_empty() || is_internal(router) {
+            let text = format!(
+                "this router {INTERNAL}. If its entry point is for port 80 or 443, import the static config \
+                 too. Otherwise give it their entry point and `ipAllowList`, and import again"
+            );
+            traefik.output.skip(&router.position, unqualified(name), &text);
+            continue;
         }
         let length = router.text("rule").map_or(0, str::len);
         let priority = router.text("priority").and_then(|number| number.parse::<i64>().ok());
@@ -193,7 +198,7 @@ impl<'t> Traefik<'t> {
         if let Some((position, text)) = unset {
             base.close(position, text);
         }
-        exposure.report_port(&base, &mut self.output);
+        exposure.report_listeners(&self.sources.settings, &base, &mut self.output);
         let mut scheme = exposure.scheme;
         if scheme == Some("https") && !has_plain {
             (scheme, base.treatment.https_redirect) = (None, true);

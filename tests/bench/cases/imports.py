@@ -37,6 +37,10 @@ SAMPLES = [("nginx", ROOT / "tests/bench/samples/nginx.conf"), ("kong", ROOT / "
 NGINX_ETC = Path(os.environ.get("PHALANX_TOOLS", ROOT / "target/tools"), "debian/etc/nginx")
 # The usual names of Traefik's public entry points. Others get no requests, unless none is public.
 ENTRY_POINTS = {"web": "web", "http": "web"} | dict.fromkeys(("websecure", "web-secure", "https"), "websecure")
+# The general note refers to the tables in this section of the docs.
+GENERAL_NOTE = "docs/recipes/migrate.md#encoded-paths-and-headers"
+GENERAL_HEADERS = ("`Via` `X-Request-Id` `X-Forwarded-For` `X-Forwarded-Host` `X-Forwarded-Proto` `Forwarded` "
+                   "`X-Real-IP` `Server` `Date` `X-Accel-*` `Location` `underscores_in_headers`")
 IN_NAMESPACE = "BENCH_IN_NAMESPACE"
 UNSHARE = "unshare", "--user", "--map-root-user", "--net", "--mount"
 # Gateways disagree about these paths and headers.
@@ -262,6 +266,8 @@ class Report:
         for line in re.findall(r"(?m)^# - (.*)", head):
             routes = re.search(r" \(routes? ([^()]*)\)$", line)
             self.findings.append((line, routes[1].split(", ") if routes else []))
+        if self.has(GENERAL_NOTE):
+            self.findings.append((GENERAL_HEADERS, []))
         # The reasons for closing a route are above the route.
         routes = body.partition("\nroutes:\n")[2]
         self.closed = set(re.findall(r'(?m)^  # Closed: .*\n(?:  #.*\n)*  "?([^\s":#]+)', routes))
@@ -314,15 +320,13 @@ def is_spelling_listed(spelling, route, old, new, report):
     is_raw, has_dots = route in report.raw, spelling in DOT_SEGMENTS
     if new == (400,):
         if has_dots:
-            return is_raw and report.has("ot segments get 400")
-        return bool(re.search("%(25)?2F|%5C", spelling)) and not is_raw and report.has("`%252F` get 400")
+            return is_raw and report.has(GENERAL_NOTE)
+        return bool(re.search("%(25)?2F|%5C", spelling)) and not is_raw and report.has(GENERAL_NOTE)
     return (report.names(route, "nginx decodes") and (
                 decode(old) == decode(new) or list(map(str, old)) == decode(new)
                 # nginx sends a decoded space in `$1` as it is, which breaks the request line.
                 or decode(old) == [part.split(" ")[0] for part in decode(new)])
-            or normalise(old) == normalise(new) and (
-                report.has("`//` is no longer merged") and spelling == "/a//b" if is_raw
-                else report.has("routes without `raw_path` resolve dot segments"))
+            or normalise(old) == normalise(new) and report.has(GENERAL_NOTE) and (spelling == "/a//b" or not is_raw)
             # The target decodes this escape, and RFC 3986 calls both spellings equivalent.
             or spelling == "/%41" and decode(old) == decode(new))
 
@@ -335,6 +339,7 @@ def is_listed(request, route, old, new, report):
     return (spelling and is_spelling_listed(spelling, route, old, new, report)
             or route in report.closed and (new == (501,) or new == (401,) and old == (404,))
             or new == (400,) and report.has(f"`{path}` gets 400")
+            or "/.well-known/acme-challenge" in path and report.has("folder for ACME challenges")
             or new == (404,) and (
                 len(old) == 1 and report.has("serves files for paths")
                 or host == "other.example" and report.has("unknown hosts")

@@ -21,6 +21,7 @@ impl Manifests<'_> {
                 let text =
                     format!("store the certificate in the secret `{name}` with `gwctl certificate add`");
                 self.output.report_step(&secret.position, text);
+                self.output.report_no_renewal(&secret.position);
             }
         }
     }

@@ -9,7 +9,7 @@ impl<'m> Manifests<'m> {
     /// Adds a TCP route.
     pub(super) fn tcp(&mut self, kind: &str, route: &'m Node) {
         let Some(spec) = route.get("spec") else { return };
-        let listeners = self.listeners(route);
+        let Some(listeners) = self.listeners(route, spec) else { return };
         let backends = spec.list("rules").iter().flat_map(|rule| rule.list("backendRefs"));
         let upstreams: Vec<Value> = backends
             .map(|backend| {

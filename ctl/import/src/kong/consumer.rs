@@ -100,6 +100,7 @@ impl<'k> Kong<'k> {
                 .collect();
             let name = hosts.first().map(|host| text::name(host)).filter(|name| !name.is_empty());
             let name = name.unwrap_or_else(|| format!("certificate-{}", at + 1));
+            self.output.report_no_renewal(&certificate.position);
             // The chain needs a temporary file, because standard input carries the key.
             let file = "[ -n \"${chain:-}\" ] || { chain=$(mktemp); trap 'rm -f \"$chain\"' EXIT; }\ncat > \"$chain\"";
             self.output.add_credential(file, chain);

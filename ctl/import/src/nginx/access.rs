@@ -102,8 +102,9 @@ impl<'n> Nginx<'n> {
         let pass = location.and_then(|location| location.all("proxy_pass").last());
         let inner = location.map(|location| scope.within(&location.block));
         let (Some(pass), Some(inner)) = (pass, inner) else {
+            let fault = if location.is_some() { "has no target in `proxy_pass`" } else { "is missing" };
             return rule
-                .close(&request.position, format!("the location `{path}` for `auth_request` is missing"));
+                .close(&request.position, format!("the location `{path}` for `auth_request` {fault}"));
         };
         let url = inner.expand_constants(pass.first());
         let Some(address) = reply::address(url.split('$').next().unwrap_or_default()) else {

@@ -10,7 +10,7 @@ const READ: &str = "server location listen server_name upstream map set if retur
     more_set_headers more_clear_headers allow deny satisfy limit_except auth_basic auth_basic_user_file \
     auth_request auth_request_set limit_req* limit_conn* client_max_body_size gzip gzip_types \
     default_type error_page try_files stub_status proxy_cache* proxy_no_cache proxy_connect_timeout \
-    proxy_read_timeout proxy_next_upstream proxy_next_upstream_tries \
+    proxy_read_timeout grpc_connect_timeout grpc_read_timeout proxy_next_upstream proxy_next_upstream_tries \
     proxy_ssl_name proxy_ssl_verify set_real_ip_from \
     underscores_in_headers ignore_invalid_headers";
 
@@ -96,7 +96,6 @@ const UNSUPPORTED: &[(Effect, &str, &str)] = &[
     (Changed, "proxy_intercept_errors grpc_intercept_errors", "Use the policy `error-pages` with `of: all`"),
     (Changed, "merge_slashes", "Only routes with `raw_path` keep `//`"),
     (Changed, "proxy_ignore_client_abort", "A request ends when its client disconnects"),
-    (Changed, "grpc_read_timeout grpc_connect_timeout", "Use `timeout` of the upstream"),
     (Changed, "grpc_next_upstream* proxy_next_upstream_timeout", "Use `retry` of the upstream"),
     (Changed, "health_check match", "Use `health` of the upstream"),
     (Changed, "mirror post_action", "Use `mirror` of the route"),

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use serde_json::json;
 
-use super::{Nginx, Scope, syntax::Directive};
+use super::{Nginx, Scope, directives, syntax::Directive};
 use crate::{
     path::Path,
     pattern,
@@ -102,6 +102,12 @@ impl<'n> Nginx<'n> {
     ) {
         for location in block.block.iter().filter(|directive| directive.name == "location") {
             let Some((kind, text)) = parse_location(location) else { continue };
+            if is_challenge_folder(location, &text) {
+                let text =
+                    "the folder for ACME challenges is left out: the nodes answer their own challenges";
+                self.output.report_change(&location.position, text);
+                continue;
+            }
             let mut rule = base.clone();
             rule.position = location.position.clone();
             let name = text::name(&text);
@@ -211,6 +217,14 @@ fn close_ambiguous_prefixes(found: &mut [RankedRule]) {
 fn is_within(location: &Directive, outer: &Path) -> bool {
     let Some((Kind::Regex { ignores_case }, text)) = parse_location(location) else { return false };
     pattern::whole(&text, ignores_case).is_some_and(|whole| outer.covers(&Path::Regex(whole)))
+}
+
+/// True if the location only serves the files of an ACME client (RFC 8555, section 8.3).
+fn is_challenge_folder(location: &Directive, pattern: &str) -> bool {
+    let decides =
+        |directive: &Directive| directives::is_listed("*_pass return rewrite deny", &directive.name);
+    let path = pattern.replace(['\\', '^'], "");
+    path.starts_with("/.well-known/acme-challenge") && !path.contains('|') && !location.contains(&decides)
 }
 
 fn is_proxied(location: &Directive) -> bool {

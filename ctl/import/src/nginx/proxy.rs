@@ -225,7 +225,7 @@ impl<'n> Nginx<'n> {
                 self.report(Effect::Step, header, &text, rule);
                 continue;
             }
-            match super::value::translate(&value) {
+            match super::value::translate_header(&value, scope) {
                 Some(text) if text.is_empty() => rule.treatment.request.remove.push(name),
                 Some(text) => drop(rule.treatment.request.set.insert(name, text)),
                 None if FORWARDING_HEADERS.contains(&name.as_str()) => {
@@ -240,7 +240,7 @@ impl<'n> Nginx<'n> {
                         "`{}` is left out for `{name}`: its value `{value}` has no equivalent",
                         header.name
                     );
-                    self.report(Effect::Changed, header, &text, rule);
+                    self.report_lost_header(header, &name, &text, rule);
                     rule.treatment.request.remove.push(name);
                 }
             }

@@ -18,6 +18,34 @@ pub(super) fn is_for_all(rewrite: &Directive) -> bool {
     MATCH_ALL_REGEXES.contains(&rewrite.first())
 }
 
+/// Turns the named groups of each `location` and `rewrite` in a block into numbered ones, also where
+/// a new path refers to them.
+pub(super) fn number_groups(directive: &mut Directive) {
+    directive.block.iter_mut().for_each(number_groups);
+    let found = match (directive.name.as_str(), &mut directive.arguments[..]) {
+        ("location", [.., found]) | ("rewrite", [found, ..]) if found.contains("(?") => found,
+        _ => return,
+    };
+    let Ok(regex) = regex::Regex::new(found) else { return };
+    // nginx has only `$1` to `$9`.
+    let groups = regex.capture_names().enumerate().take(10).filter_map(|(at, name)| Some((at, name?)));
+    let groups: Vec<(usize, &str)> = groups.collect();
+    for (_, name) in &groups {
+        *found = found.replace(&format!("(?<{name}>"), "(").replace(&format!("(?P<{name}>"), "(");
+    }
+    // In a `rewrite` with groups, numbers refer to its own groups.
+    let inner = directive.block.iter_mut().filter(|inner| match inner.name.as_str() {
+        "rewrite" => !inner.first().contains('('),
+        name => matches!(name, "return" | "proxy_pass"),
+    });
+    for text in inner.flat_map(|inner| &mut inner.arguments).chain(&mut directive.arguments) {
+        for (at, name) in &groups {
+            *text =
+                Scope::new(&[]).with_variable(&format!("${name}"), &format!("${at}")).expand_constants(text);
+        }
+    }
+}
+
 /// Returns the status and URL of a redirecting `rewrite`. The URL ends with `$is_args$args` if the
 /// query is preserved.
 pub(super) fn redirect(rewrite: &Directive) -> Option<(u16, String)> {

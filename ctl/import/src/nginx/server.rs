@@ -4,9 +4,15 @@ use std::collections::HashSet;
 
 use serde_json::json;
 
-use super::{Nginx, Scope, location, names, reply, syntax::Directive};
+use super::{
+    Nginx, Scope,
+    listen::{all_listeners, forwards, is_marked_default, is_tls, listeners, ports},
+    location, names, reply,
+    syntax::Directive,
+};
 use crate::{
     Effect, host,
+    listener::{self, INTERNAL, Listener},
     output::Output,
     path::Path,
     report::Origin,
@@ -24,6 +30,8 @@ pub(super) struct Server<'n> {
     unsupported: Vec<String>,
     /// True if it is the default server of any of its ports.
     is_default: bool,
+    /// True if clients of other servers may have been unable to reach this one.
+    is_internal: bool,
     accepts_plain: bool,
     accepts_tls: bool,
 }
@@ -72,47 +80,36 @@ fn has_usual_port(server: &Directive) -> bool {
     ports(server).iter().any(|port| matches!(port, 80 | 443))
 }
 
-/// Returns the ports of a server.
-fn ports(server: &Directive) -> Vec<u16> {
-    let port = |listen: &Directive| listen.first().rsplit(':').next().and_then(|port| port.parse().ok());
-    let ports: Vec<u16> = server.all("listen").map(|listen| port(listen).unwrap_or(80)).collect();
-    if ports.is_empty() { vec![80] } else { ports }
-}
-
-/// True if the server is reachable only from the local machine.
-fn is_local(server: &Directive) -> bool {
-    let is_local = |listen: &Directive| {
-        ["127.", "localhost", "[::1]", "unix:"].iter().any(|start| listen.first().starts_with(start))
-    };
-    server.all("listen").next().is_some() && server.all("listen").all(is_local)
-}
-
-fn is_marked_default(server: &Directive) -> bool {
-    server.all("listen").any(|listen| listen.has("default_server") || listen.has("default"))
-}
-
 impl<'n> Server<'n> {
     /// Returns the servers that Phalanx can distinguish.
     pub(super) fn read(http: &'n [Directive], output: &mut Output) -> Vec<Self> {
-        let mut all: Vec<&Directive> = http.iter().filter(|directive| directive.name == "server").collect();
-        if !all.iter().all(|node| is_local(node)) {
-            for node in all.extract_if(.., |node| is_local(node)) {
-                let text =
-                    "this server accepts only local clients. To publish it, give it a host and a policy `ip`";
-                skip(node, "local", text, output);
-            }
-        }
-        let mut candidates: Vec<Self> =
-            all.iter().map(|node| Self::new(node, &all, &output.options.domains)).collect();
+        let all: Vec<&Directive> = http.iter().filter(|directive| directive.name == "server").collect();
+        let everywhere = all_listeners(&all);
+        let (internal, public): (Vec<&Directive>, Vec<&Directive>) =
+            all.into_iter().partition(|node| listener::is_internal(&listeners(node), &everywhere));
+        let domains = &output.options.domains;
+        let mut candidates: Vec<Self> = public.iter().map(|node| Self::new(node, &public, domains)).collect();
         // If servers share a host, the usual ports win, and then the servers that forward.
-        let is_pass = |directive: &Directive| directive.name.ends_with("_pass");
         candidates.sort_by_key(|server| match has_usual_port(server.node) {
             true => 0,
-            false => 1 + u8::from(!server.node.contains(&is_pass)),
+            false => 1 + u8::from(!forwards(server.node)),
         });
+        let closed = internal.iter().map(|node| Self::new(node, &internal, domains));
+        candidates.extend(closed.map(|server| Self { is_internal: true, ..server }));
         let mut servers: Vec<Self> = Vec::new();
         for mut server in candidates {
             let (node, name) = (server.node, server.name());
+            // Closed routes must not take the requests of a public server.
+            if server.is_internal
+                && (server.hosts.is_empty() || servers.iter().any(|one| one.serves(&server)))
+            {
+                let text = format!(
+                    "this server {INTERNAL}. To publish it, give it a host of its own, their `listen`, and \
+                     `allow` and `deny`. Then import again"
+                );
+                skip(node, &name, &text, output);
+                continue;
+            }
             if !server.unsupported.is_empty() {
                 let text = describe_unsupported(&server.unsupported);
                 if server.hosts.is_empty() {
@@ -147,20 +144,16 @@ impl<'n> Server<'n> {
             }
             servers.push(server);
         }
-        Self::report_listeners(&servers, output);
+        Self::report_listeners(&servers, &everywhere, output);
         servers
     }
 
     /// Reports servers that will be reachable by different clients than before.
-    fn report_listeners(servers: &[Self], output: &mut Output) {
-        let Some(first) = servers.first() else { return };
-        if is_local(first.node) {
-            let text = "nginx accepts only local clients. Give the nodes such an address too: `proxy`";
-            output.report_step(&first.node.position, text);
-        }
+    fn report_listeners(all: &[Self], everywhere: &[Listener], output: &mut Output) {
+        let servers: Vec<&Self> = all.iter().filter(|server| !server.is_internal).collect();
         for is_tls in [false, true] {
             let accepts = |server: &&Self| if is_tls { server.accepts_tls } else { server.accepts_plain };
-            let sharing = || servers.iter().filter(accepts);
+            let sharing = || servers.iter().copied().filter(accepts);
             let default = sharing().find(|server| server.is_default).or_else(|| sharing().next());
             if let Some(default) = default.filter(|_| sharing().all(|server| !server.hosts.is_empty())) {
                 let text = "nginx gives requests for unknown hosts to this `server`. Here they get 404, or go to \
@@ -169,6 +162,8 @@ impl<'n> Server<'n> {
             }
         }
         for server in servers {
+            let rule = Rule::new(&server.name(), &server.node.position);
+            output.report_reach(&listeners(server.node), everywhere, &rule);
             if let Some(listen) = server.node.all("listen").find(|listen| listen.has("proxy_protocol")) {
                 let text = "to accept the PROXY protocol, set on each node: `proxy_protocol: any`";
                 output.report_step(&listen.position, text);
@@ -181,18 +176,11 @@ impl<'n> Server<'n> {
                 }
             }
         }
-        let has_others = servers.iter().any(|server| ports(server.node) != ports(first.node));
-        for server in servers.iter().filter(|server| has_others && !has_usual_port(server.node)) {
-            let text = "this server has a port of its own. Here, all clients of the nodes reach its hosts";
-            output.findings.add_rule(Effect::Changed, &server.node.position, text, server.origin());
-        }
     }
 
     fn new(node: &'n Directive, all: &[&Directive], domains: &[String]) -> Self {
         let listens: Vec<&Directive> = node.all("listen").collect();
-        let is_tls = |listen: &&Directive| {
-            listen.has("ssl") || listen.first().ends_with(":443") || listen.first() == "443"
-        };
+        let is_all_tls = node.all("ssl").any(|ssl| ssl.first() == "on");
         // nginx sends unknown hosts to a port's `default_server`, or else to its first server.
         let is_default = ports(node).iter().any(|port| {
             let mut sharing = all.iter().copied().filter(|other| ports(other).contains(port));
@@ -204,8 +192,9 @@ impl<'n> Server<'n> {
             hosts: Vec::new(),
             unsupported: Vec::new(),
             is_default,
-            accepts_plain: listens.is_empty() || listens.iter().any(|listen| !is_tls(listen)),
-            accepts_tls: listens.iter().any(is_tls) || node.all("ssl").any(|ssl| ssl.first() == "on"),
+            is_internal: false,
+            accepts_plain: !is_all_tls && (listens.is_empty() || !listens.iter().copied().all(is_tls)),
+            accepts_tls: is_all_tls || listens.iter().copied().any(is_tls),
         };
         // nginx prefers exact names and wildcards at the start to all other forms.
         let is_shadowed = |found: &String| {
@@ -264,6 +253,12 @@ impl<'n> Server<'n> {
         Origin { name: self.name(), position: self.node.position.clone() }
     }
 
+    /// True if this server is public, and has content for a host of `other`.
+    fn serves(&self, other: &Self) -> bool {
+        let covers = |host: &String| self.hosts.iter().any(|own| host::covers(own, host));
+        !self.is_internal && (self.hosts.is_empty() && forwards(self.node) || other.hosts.iter().any(covers))
+    }
+
     /// True if requests that match no route of `other` would fall through to this server.
     fn is_fallback_for(&self, other: &Self) -> bool {
         let covers =
@@ -294,29 +289,10 @@ impl<'n> Nginx<'n> {
             other.node.position != server.node.position
                 && (other.hosts.is_empty() || server.hosts.iter().any(|host| other.hosts.contains(host)))
         };
-        let others = || all.iter().filter(shares_host);
-        let mut scheme = None;
-        if !server.accepts_plain {
-            // The server for the same host without TLS, the one for exactly this host first.
-            let plain =
-                others().filter(|other| other.accepts_plain).max_by_key(|other| !other.hosts.is_empty());
-            match plain {
-                Some(plain) if !plain.redirects_to_https() => scheme = Some("https"),
-                Some(plain) => {
-                    base.treatment.https_redirect = true;
-                    let text = "the redirect of this `server` became `https_redirect`, which has status \
-                                308, and normalises the path unless the route has `raw_path`";
-                    self.report(Effect::Changed, plain.node, text, &base);
-                }
-                None => base.treatment.https_redirect = true,
-            }
-        } else if !server.accepts_tls
-            && others().any(|other| other.accepts_tls && other.hosts == server.hosts)
-        {
-            scheme = Some("http");
-        }
+        let others: Vec<&Server<'_>> = all.iter().filter(shares_host).collect();
+        let scheme = self.choose_scheme(server, &others, &mut base);
         let has_tls_server =
-            |host: &String| others().any(|other| other.accepts_tls && other.hosts.contains(host));
+            |host: &String| others.iter().any(|other| other.accepts_tls && other.hosts.contains(host));
         let is_replaced = server.redirects_to_https()
             && !server.hosts.is_empty()
             && server.hosts.iter().all(has_tls_server);
@@ -353,8 +329,49 @@ impl<'n> Nginx<'n> {
                 rule.conditions.push(Condition::new(Path::ANY));
             }
             rule.conditions.iter_mut().for_each(|condition| condition.scheme = condition.scheme.or(scheme));
+            if server.is_internal {
+                let text = format!("this server {INTERNAL}. To open it, add a policy `ip` for its clients");
+                rule.close_without_fallback(&server.node.position, text);
+            }
         }
         rules
+    }
+
+    /// Returns the only scheme that the routes of a server take, if another server has the other
+    /// scheme. `others` are the servers that share a host with this one.
+    fn choose_scheme(
+        &mut self,
+        server: &Server<'_>,
+        others: &[&Server<'_>],
+        base: &mut Rule,
+    ) -> Option<&'static str> {
+        if !server.accepts_tls {
+            if others.iter().any(|other| other.accepts_tls && other.hosts == server.hosts) {
+                return Some("http");
+            }
+            let text = "this `server` has no TLS, but its routes also take requests over HTTPS. To prevent \
+                        that, add `scheme: http` to their `match`";
+            if !server.redirects_to_https() {
+                self.report(Effect::Changed, server.node, text, base);
+            }
+        } else if !server.accepts_plain {
+            // The server for the same host without TLS, the one for exactly this host first.
+            let plain = others.iter().filter(|other| other.accepts_plain);
+            let (node, text) = match plain.max_by_key(|other| !other.hosts.is_empty()) {
+                Some(plain) if !plain.redirects_to_https() => return Some("https"),
+                Some(plain) => (
+                    plain.node,
+                    "the redirect of this `server` became `https_redirect`, which has status 308, and \
+                     normalises the path unless the route has `raw_path`",
+                ),
+                None => {
+                    (server.node, "this `server` has only TLS. Requests over HTTP are redirected to HTTPS")
+                }
+            };
+            base.treatment.https_redirect = true;
+            self.report(Effect::Changed, node, text, base);
+        }
+        None
     }
 
     /// Adds the command for the certificate, and the policy for client certificates.
@@ -371,7 +388,12 @@ impl<'n> Nginx<'n> {
             _ => String::new(),
         };
         if let (Some(chain), Some(key)) = (scope.one("ssl_certificate"), scope.one("ssl_certificate_key")) {
-            self.output.add_certificate(name, chain.first(), key.first(), &client);
+            // An authority can't reach an internal host, so the whole order would fail.
+            let words = server.node.all("server_name").flat_map(|names| &names.arguments);
+            let domains = &self.output.options.domains;
+            let hosts = words.filter(|_| !server.is_internal).filter_map(|word| names::hosts(word, domains));
+            let hosts: Vec<String> = hosts.flatten().collect();
+            self.output.add_certificate(name, (chain.first(), key.first()), &client, &hosts, &chain.position);
         }
     }
 }

@@ -9,6 +9,10 @@ use super::{
 };
 use crate::{Effect, rule::Rule};
 
+/// The headers that applications need, or that protect them.
+const VITAL_HEADERS: &str = "*authorization *authenticate *cookie *-key *-token *-user *-cert x-auth* x-ssl-* \
+    location content-* strict-transport-security x-frame-options cross-origin-* cache-control";
+
 /// True if the directive has a value that needs no translation.
 fn is_neutral(directive: &Directive) -> bool {
     match directive.name.as_str() {
@@ -26,6 +30,16 @@ impl Nginx<'_> {
     /// Reports how a directive affects a route.
     pub(super) fn report(&mut self, effect: Effect, directive: &Directive, text: &str, rule: &Rule) {
         self.output.report(effect, &directive.position, text, rule);
+    }
+
+    /// Reports a header that is left out, and ranks the loss by the header's name.
+    pub(super) fn report_lost_header(&mut self, directive: &Directive, name: &str, text: &str, rule: &Rule) {
+        let name = name.split(':').next().unwrap_or_default().to_ascii_lowercase();
+        let is_cors = name.starts_with("access-control-");
+        let is_vital = is_cors || directives::is_listed(VITAL_HEADERS, &name);
+        let effect = if is_vital { Effect::Breaking } else { Effect::Changed };
+        let advice = if is_cors { ". Use the policy `cors`" } else { "" };
+        self.report(effect, directive, &format!("{text}{advice}"), rule);
     }
 
     /// Reports each directive that is neither translated nor harmless. Closes the rule if the
@@ -104,9 +118,14 @@ impl Nginx<'_> {
                 _ if directives::can_have_effect(name, forwards) => name.to_owned(),
                 _ => continue,
             };
-            let is_breaking = directives::is_listed("set try_files rewrite set_real_ip_from", name);
-            let effect = if is_breaking { Effect::Breaking } else { Effect::Changed };
-            self.report(effect, directive, &format!("`{what}` is left out: it is not translated here"), rule);
+            let text = format!("`{what}` is left out: it is not translated here");
+            match name {
+                "add_header" | "more_set_headers" => self.report_lost_header(directive, first, &text, rule),
+                "set" | "try_files" | "rewrite" | "set_real_ip_from" => {
+                    self.report(Effect::Breaking, directive, &text, rule);
+                }
+                _ => self.report(Effect::Changed, directive, &text, rule),
+            }
         }
     }
 
@@ -118,7 +137,7 @@ impl Nginx<'_> {
         for name in ["more_set_headers", "more_clear_headers", "expires", "charset"] {
             if let Some(directive) = scope.one(name).filter(|directive| !is_neutral(directive)) {
                 let text = format!("`{name}` is left out for `return`. Use `response.headers` of the route");
-                self.report(Effect::Changed, directive, &text, rule);
+                self.report_lost_header(directive, directive.first(), &text, rule);
             }
         }
     }

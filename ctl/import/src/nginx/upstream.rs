@@ -79,8 +79,11 @@ impl Nginx<'_> {
         if let (Some(tls), Some(name)) = (upstream.get_mut("tls"), name) {
             tls["sni"] = json!(name.first().to_ascii_lowercase());
         }
-        let limit = |name: &str| time(scope.text(name)).filter(|limit| *limit > 0).unwrap_or(60_000);
-        let (connect, read) = (limit("proxy_connect_timeout"), limit("proxy_read_timeout"));
+        let module = pass.name.trim_end_matches("_pass");
+        let limit = |name: &str| {
+            time(scope.text(&format!("{module}_{name}_timeout"))).filter(|limit| *limit > 0).unwrap_or(60_000)
+        };
+        let (connect, read) = (limit("connect"), limit("read"));
         let capped = |time: u64| milliseconds(time.min(TIMEOUT_MS_MAX));
         let mut timeout = json!({"connect": capped(connect), "response": capped(read)});
         if read > IDLE_MS {

@@ -1,5 +1,6 @@
 //! Values with variables.
 
+use super::{Scope, directives};
 use crate::text::escape_template;
 
 /// Translates a value to a template with expressions. Returns `None` if a variable has no
@@ -20,6 +21,22 @@ pub(super) fn translate(value: &str) -> Option<String> {
         rest = if value.contains("${") { tail.strip_prefix('}').unwrap_or(tail) } else { tail };
     }
     Some(text + &rest.replace('{', "{{").replace('}', "}}"))
+}
+
+/// Translates the value of a header. With `underscores_in_headers`, `$http_a_b` reads `a-b` or `a_b`.
+pub(super) fn translate_header(value: &str, scope: &Scope<'_>) -> Option<String> {
+    let mut text = translate(value)?;
+    for rest in value.split("http_").skip(1).filter(|_| scope.is_on("underscores_in_headers")) {
+        let name = rest.split(|char: char| !char.is_ascii_alphanumeric() && char != '_').next()?;
+        // Another spelling must not get around `trusted_proxies`.
+        if name.contains('_') && !directives::is_listed("x_forwarded_* x_real_ip", name) {
+            let dashed = name.replace('_', "-");
+            let first = format!("request.headers['{dashed}']");
+            let both = format!("{{'{dashed}' in request.headers ? {first} : request.headers['{name}']}}");
+            text = text.replace(&format!("{{{first}}}"), &both);
+        }
+    }
+    Some(text)
 }
 
 fn expression(variable: &str) -> Option<String> {

@@ -68,10 +68,10 @@ impl<'n> Nginx<'n> {
         scope: &Scope<'_>,
     ) -> Option<String> {
         let directive = &header.name;
-        let Some(translated) = value::translate(&scope.expand_constants(value)) else {
+        let Some(translated) = value::translate_header(&scope.expand_constants(value), scope) else {
             let text =
                 format!("`{directive}` is left out for `{name}`: its value `{value}` has no equivalent");
-            self.report(Effect::Changed, header, &text, rule);
+            self.report_lost_header(header, name, &text, rule);
             return None;
         };
         let conditions = scope.blocks().flatten().filter(|block| block.name == "if");

@@ -39,49 +39,8 @@ const DECODED: &str = "nginx decodes a path that it rewrites. Here escapes such 
 const UNSAFE: &str = "paths with `%2F` get 400. `raw_path: true` would forward them, but `//admin` could then \
     bypass a route for `/admin` that sets or removes further request headers, or that needs the old \
     gateway's checks. Set it when the host has no such route";
-const NORMALISED: &str = "routes without `raw_path` resolve dot segments (`/a/../b`, `/a/./b`, `%2e`), merge \
-    `//` and decode escapes such as `%41`, also in redirects. There, paths with `%2F`, `%5C` or `%252F` get 400";
-const GUARDED: &str = "a path gets 400 if it differs only in case, a trailing slash, `;` or escapes from a \
-    path whose route is closed, responds with an error or has a further policy";
-
-impl Source {
-    /// Describes the differences of routes with `raw_path`. `None` if routes don't get it.
-    fn raw_path_changes(self) -> Option<&'static str> {
-        match self {
-            Self::Nginx => Some(
-                "routes with `raw_path` forward `%2F` and `//` as before, but are chosen by the path as it \
-                 was sent. Dot segments get 400, also in redirects",
-            ),
-            Self::Traefik | Self::Kong => Some(
-                "routes with `raw_path` forward `%2F` as before, but `//` is no longer merged, and dot \
-                 segments get 400. If no target needs `%2F`, remove `raw_path`",
-            ),
-            Self::GatewayApi | Self::OpenApi => None,
-        }
-    }
-
-    /// Describes the differences of all routes that forward requests.
-    fn common_changes(self) -> Option<&'static str> {
-        match self {
-            Self::Nginx => Some(
-                "targets also get `Via`, `X-Request-Id`, `X-Forwarded-For`, `X-Forwarded-Host` and \
-                 `X-Forwarded-Proto`. Only `trusted_proxies` can send these, `Forwarded` or `X-Real-IP`. \
-                 Clients get the target's `Server`, `Date` and `X-Accel-*`",
-            ),
-            Self::Traefik | Self::Kong => Some(
-                "targets also get `Via` and `X-Request-Id`. They get `Forwarded` only from \
-                 `trusted_proxies`, and headers with `_` or `.` only with `underscores_in_headers: on`. A \
-                 target's own address in `Location` is replaced",
-            ),
-            // The specification leaves this to each implementation.
-            Self::GatewayApi => Some(
-                "paths with `%2F` get 400, and `//` is merged. If the old gateway forwarded them, set \
-                 `raw_path: true` on the routes",
-            ),
-            Self::OpenApi => None,
-        }
-    }
-}
+const GENERAL: &str = "unusual paths and forwarding headers are treated differently: see \
+    docs/recipes/migrate.md#encoded-paths-and-headers";
 
 impl Output {
     /// Returns the path mode of each rule.
@@ -93,7 +52,7 @@ impl Output {
             let keeps_path = rule.treatment.action.get("redirect").is_some_and(|to| to.get("path").is_none());
             let is_exact = rule.conditions.iter().all(|condition| matches!(condition.path, Path::Exact(_)));
             let is_decoded = rule.is_path_decoded || rule.treatment.rewrite != Rewrite::None;
-            if source.raw_path_changes().is_none() || is_exact {
+            if matches!(source, Source::GatewayApi | Source::OpenApi) || is_exact {
                 PathMode::Normal
             } else if !rule.treatment.forwards() {
                 if keeps_path { PathMode::Raw } else { PathMode::Normal }
@@ -162,14 +121,9 @@ impl Output {
             PathMode::Unsafe => self.findings.add_route(Effect::Breaking, &rule.position, UNSAFE, &rule.name),
             PathMode::Normal | PathMode::Raw => {}
         }
-        // These concern most routes, so a list of routes would only make the report longer.
-        let file = self.start.clone();
-        if let Some(raw) = source.raw_path_changes() {
-            self.report_change(&file, if mode == PathMode::Raw { raw } else { NORMALISED });
-            self.report_change(&file, GUARDED);
-        }
-        if let Some(text) = source.common_changes().filter(|_| rule.treatment.forwards()) {
-            self.report_change(&file, text);
+        // This concerns most routes, so a list of routes would only make the report longer.
+        if source != Source::OpenApi {
+            self.findings.add(Effect::Changed, &self.start, GENERAL);
         }
     }
 }

@@ -8,6 +8,7 @@ use crate::{
     Effect, SourcePosition,
     address::Address,
     field::put,
+    listener::{Listener, Reach},
     path::Path,
     rule::{Condition, Rewrite, Rule, Treatment},
 };
@@ -30,6 +31,29 @@ impl Output {
         self.routes += 1;
         self.closed += 1;
         self.findings.add_route(Effect::Missing, position, text, name);
+    }
+
+    /// Reports an open rule whose listeners `own` are not for all clients. `all` has the listeners of
+    /// the whole config.
+    pub(crate) fn report_reach(&mut self, own: &[Listener], all: &[Listener], rule: &Rule) {
+        let Some(widest) = own.iter().max_by_key(|one| (one.reach, one.host.is_empty())) else { return };
+        let is_other = |other: &Listener| {
+            other.reach == Reach::Public && own.iter().all(|listener| listener.host != other.host)
+        };
+        let host = &widest.host;
+        if widest.reach < Reach::Public {
+            let text = format!(
+                "the old gateway accepts clients only at `{host}`. Give the nodes such an address too: \
+                 `proxy` and `proxy_tls`"
+            );
+            self.report_step(&rule.position, text);
+        } else if !host.is_empty() && all.iter().any(is_other) {
+            let text = format!(
+                "clients reached this only at `{host}`, and now reach it at all addresses of the nodes. If a \
+                 firewall protected it, add a policy `ip`"
+            );
+            self.report(Effect::Breaking, &rule.position, &text, rule);
+        }
     }
 
     /// Returns the address of the old gateway if this rule is closed and forwards to it.

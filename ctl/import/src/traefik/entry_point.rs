@@ -1,7 +1,13 @@
 //! Entry points: the schemes of a router, and the defaults that the static config gives it.
 
 use super::texts;
-use crate::{Effect, node::Node, output::Output, rule::Rule};
+use crate::{
+    Effect,
+    listener::{self, Listener, Port},
+    node::Node,
+    output::Output,
+    rule::Rule,
+};
 
 /// The usual names of the public entry points without and with TLS.
 const PLAIN: [&str; 2] = ["web", "http"];
@@ -11,16 +17,54 @@ fn address(config: Option<&Node>) -> &str {
     config.and_then(|config| config.text("address")).unwrap_or_default().trim_end_matches("/tcp")
 }
 
-fn is_loopback(address: &str) -> bool {
-    ["127.", "localhost", "[::1]"].iter().any(|host| address.starts_with(host))
+/// Returns the listener of an entry point. Without an address, its name stands for one.
+fn find_listener(name: &str, settings: &Node) -> Listener {
+    let is_usual = PLAIN.contains(&name) || SECURE.contains(&name);
+    let mut listener = Listener::parse(match address(settings.at(&["entrypoints", name])) {
+        "" if is_usual => "80",
+        "" => name,
+        address => address,
+    });
+    if is_usual {
+        listener.port = listener.port.max(Port::Alternative);
+    }
+    listener
 }
 
-/// True if the address is known and has neither port 80 nor 443, while another entry point does.
-fn is_secondary(own: &str, settings: &Node) -> bool {
-    let is_standard =
-        |address: &str| !is_loopback(address) && (address.ends_with(":80") || address.ends_with(":443"));
-    let mut all = settings.entries("entrypoints");
-    !own.is_empty() && !is_standard(own) && all.any(|(_, config)| is_standard(address(Some(config))))
+/// Returns the listeners of the entry points that have a usual name, or port 80 or 443.
+fn usual_listeners(settings: &Node) -> Vec<Listener> {
+    let known = settings.entries("entrypoints").filter(|(name, config)| {
+        let address = address(Some(*config));
+        !address.is_empty() && is_secure(name, address).is_some()
+    });
+    known.map(|(name, _)| find_listener(name, settings)).collect()
+}
+
+/// Tells by its port, or else by its name, whether an entry point is for HTTPS or for HTTP.
+fn is_secure(name: &str, address: &str) -> Option<bool> {
+    match address.rsplit(':').next() {
+        Some("80") => Some(false),
+        Some("443") => Some(true),
+        _ if PLAIN.contains(&name) => Some(false),
+        _ => SECURE.contains(&name).then_some(true),
+    }
+}
+
+/// True if the router may be internal. `http` has all routers.
+pub(super) fn is_internal(router: &Node, http: &Node, settings: &Node) -> bool {
+    let has_addresses = settings.entries("entrypoints").any(|(_, config)| !address(Some(config)).is_empty());
+    let listeners = |router: &Node| {
+        let mut names = names(router, settings);
+        names.retain(|name| {
+            !has_addresses || !address(settings.at(&["entrypoints", name.as_str()])).is_empty()
+        });
+        names.iter().map(|name| find_listener(name, settings)).collect::<Vec<_>>()
+    };
+    // Without addresses, two names may just be the entry points for HTTP and HTTPS.
+    let is_peer = |other: &&Node| has_addresses || own_tls(other).is_some() == own_tls(router).is_some();
+    let mut all = usual_listeners(settings);
+    all.extend(http.entries("routers").map(|(_, other)| other).filter(is_peer).flat_map(listeners));
+    listener::is_internal(&listeners(router), &all)
 }
 
 /// Returns the names of the entry points of a router, in lower case.
@@ -64,15 +108,9 @@ impl<'e> EntryPoint<'e> {
     fn find(name: &str, settings: &'e Node) -> Option<Self> {
         let config = settings.at(&["entrypoints", name]);
         let address = address(config);
-        let is_secure = match address.trim_start_matches("0.0.0.0").trim_start_matches("[::]") {
-            ":80" => false,
-            ":443" => true,
-            _ if is_loopback(address) || is_secondary(address, settings) => return None,
-            _ if PLAIN.contains(&name) => false,
-            _ if SECURE.contains(&name) => true,
-            _ => return None,
-        };
-        Some(Self { is_secure, config })
+        let is_internal = !address.is_empty()
+            && listener::is_internal(&[find_listener(name, settings)], &usual_listeners(settings));
+        Some(Self { is_secure: is_secure(name, address).filter(|_| !is_internal)?, config })
     }
 
     fn http(&self) -> Option<&'e Node> {
@@ -138,8 +176,7 @@ impl<'e> Exposure<'e> {
     pub(super) fn unrecognised(router: &'e Node, settings: &'e Node) -> Self {
         let entry_point = |name: &String| {
             let config = settings.at(&["entrypoints", name]);
-            let is_taken =
-                EntryPoint::find(name, settings).is_none() && !is_secondary(address(config), settings);
+            let is_taken = EntryPoint::find(name, settings).is_none();
             let tls = own_tls(router).or_else(|| config?.at(&["http", "tls"]));
             is_taken.then_some(EntryPoint { is_secure: tls.is_some(), config })
         };
@@ -148,8 +185,11 @@ impl<'e> Exposure<'e> {
         Self { tls: effective_tls(router, &entry_points), entry_points, is_redirected: false, scheme }
     }
 
-    /// Reports a router that expects TLS on the port for plain HTTP.
-    pub(super) fn report_port(&self, rule: &Rule, output: &mut Output) {
+    /// Reports a router with addresses of its own, or that expects TLS on the port for plain HTTP.
+    pub(super) fn report_listeners(&self, settings: &Node, rule: &Rule, output: &mut Output) {
+        let addresses = self.entry_points.iter().map(|one| address(one.config));
+        let own: Vec<Listener> = addresses.filter(|one| !one.is_empty()).map(Listener::parse).collect();
+        output.report_reach(&own, &usual_listeners(settings), rule);
         let is_plain = !self.entry_points.is_empty() && self.entry_points.iter().all(|one| !one.is_secure);
         if is_plain && self.scheme == Some("https") {
             let text = "the router has `tls`, but its `entryPoints` are for HTTP. The route takes requests \

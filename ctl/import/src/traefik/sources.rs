@@ -169,7 +169,7 @@ impl Sources {
         }
         for files in document.get("tls").into_iter().flat_map(|tls| tls.list("certificates")) {
             if let (Some(chain), Some(key)) = (files.text("certfile"), files.text("keyfile")) {
-                output.add_certificate("certificate", chain, key, "");
+                output.add_certificate("certificate", (chain, key), "", &[], &files.position);
             }
         }
     }

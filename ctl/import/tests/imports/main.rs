@@ -3,7 +3,9 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod cases;
+mod certificates;
 mod faithful;
+mod listeners;
 mod nginx_order;
 mod nginx_sites;
 mod raw_paths;

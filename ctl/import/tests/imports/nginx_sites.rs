@@ -265,3 +265,45 @@ fn a_directive_that_no_code_reads_is_reported_unless_it_has_no_effect() {
     let pool = nginx(&format!("upstream app {{ server a slow_start=1s; }} server {{ {APP} }}"));
     assert_eq!(effect(&pool, "`slow_start`"), Some(Effect::Changed));
 }
+
+#[test]
+fn a_lost_header_is_ranked_by_its_name() {
+    for (line, part) in [
+        ("add_header Access-Control-Allow-Origin $cors always;", "policy `cors`"),
+        ("location /a { deny all; add_header Access-Control-Allow-Origin * always; }", "policy `cors`"),
+        ("more_set_headers 'Content-Security-Policy: $csp';", "`content-security-policy`"),
+        ("proxy_set_header Authorization $token;", "`authorization`"),
+    ] {
+        assert_eq!(effect(&site(line), part), Some(Effect::Breaking), "{line}");
+    }
+}
+
+#[test]
+fn named_groups_work_like_numbered_ones() {
+    for line in [
+        "location ~ ^/old/(GROUP[0-9]+)$ { return 301 /new/VALUE; }",
+        "location ~ ^/old/(GROUP[0-9]+)$ { proxy_pass http://b/new/VALUE; }",
+        "location /old/ { rewrite ^/old/(GROUP.*)$ /VALUE break; proxy_pass http://b; }",
+        "rewrite ^/old/(GROUP.*)$ /new/VALUE permanent;",
+    ] {
+        let with = |group: &str, value: &str| site(&line.replace("GROUP", group).replace("VALUE", value));
+        for named in [with("?<id>", "$id"), with("?P<id>", "${id}")] {
+            assert_eq!((named.closed, named.value), (0, with("", "$1").value), "{line}");
+        }
+    }
+}
+
+#[test]
+fn grpc_has_its_own_timeouts() {
+    let imported = site("location /a { grpc_pass grpc://b:1; grpc_read_timeout 1d; }");
+    assert_eq!(imported.value["upstreams"]["b"]["timeout"]["idle"], "1d");
+}
+
+#[test]
+fn a_header_variable_reads_both_spellings_if_nginx_does() {
+    for (setting, want) in [("on", true), ("off", false)] {
+        let imported = site(&format!("underscores_in_headers {setting}; proxy_set_header A $http_api_key;"));
+        let value = get(&imported, "a.example/")["request"]["headers"]["set"]["a"].to_string();
+        assert_eq!((value.contains("'api-key'"), value.contains("'api_key'")), (true, want));
+    }
+}

@@ -1,0 +1,91 @@
+//! Decides which parts of a config may be internal because of where they listen.
+//!
+//! A node has one address for HTTP and one for HTTPS, so each of its clients can reach every route.
+//! These addresses take the place of the most public listeners of the old gateway.
+
+use std::net::IpAddr;
+
+use crate::address::split_port;
+
+/// The reason why a part of a config is not published.
+pub(crate) const INTERNAL: &str =
+    "may be internal: other parts of the config listen on another address or port";
+
+/// The clients that can reach an address, from few to many.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Reach {
+    /// A loopback address or a Unix socket.
+    Local,
+    /// A private address, or a host name.
+    Private,
+    Public,
+}
+
+/// How likely a firewall lets clients reach a port, from least to most.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Port {
+    /// The port says nothing about other listeners.
+    Ignored,
+    Other(u16),
+    /// 8000, 8080 or 8443, which containers use in place of the standard ports.
+    Alternative,
+    /// 80 or 443.
+    Standard,
+}
+
+/// An address on which the old gateway accepts clients.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Listener {
+    /// Empty for all addresses.
+    pub(crate) host: String,
+    pub(crate) reach: Reach,
+    pub(crate) port: Port,
+}
+
+impl Listener {
+    /// Parses `host:port`, `host`, `:port` or `port`. Text that is none of these counts as local.
+    pub(crate) fn parse(address: &str) -> Self {
+        let port = address.trim_start_matches(['*', ':']).parse::<u16>().ok();
+        let parts = port.map(|port| ("0.0.0.0", port)).or_else(|| split_port(address, 80));
+        let (host, port) = if address == "*" { ("0.0.0.0", 80) } else { parts.unwrap_or(("localhost", 80)) };
+        let ip = host.trim_matches(['[', ']']).parse::<IpAddr>().ok().map(|ip| ip.to_canonical());
+        // 100.64.0.0/10 (RFC 6598) is common in VPNs.
+        let is_shared = |[first, second, ..]: [u8; 4]| first == 100 && (64..128).contains(&second);
+        let reach = match ip {
+            _ if host == "localhost" || ip.is_some_and(|ip| ip.is_loopback()) => Reach::Local,
+            Some(IpAddr::V4(ip)) if ip.is_private() || ip.is_link_local() || is_shared(ip.octets()) => {
+                Reach::Private
+            }
+            Some(IpAddr::V6(ip)) if ip.is_unique_local() || ip.is_unicast_link_local() => Reach::Private,
+            Some(_) => Reach::Public,
+            None => Reach::Private,
+        };
+        let port = match port {
+            80 | 443 => Port::Standard,
+            8000 | 8080 | 8443 => Port::Alternative,
+            other => Port::Other(other),
+        };
+        let host = if ip.is_some_and(|ip| ip.is_unspecified()) { "" } else { host };
+        Self { host: host.to_owned(), reach, port }
+    }
+
+    /// True if this listener is known to be at least as public as `other`. Two private addresses or
+    /// two unusual ports can't be compared.
+    pub(crate) fn covers(&self, other: &Self) -> bool {
+        let by_address = match (self.reach, other.reach) {
+            (Reach::Private | Reach::Public, Reach::Local) => return true,
+            (Reach::Private, Reach::Private) => self.host == other.host,
+            (own, other) => own >= other,
+        };
+        let by_port = match (self.port, other.port) {
+            (Port::Other(own), Port::Other(other)) => own == other,
+            (own, other) => own >= other,
+        };
+        by_address && by_port
+    }
+}
+
+/// True if the clients of some listener in `all` may have been unable to reach any listener in `own`.
+pub(crate) fn is_internal(own: &[Listener], all: &[Listener]) -> bool {
+    !own.is_empty() && all.iter().any(|other| !own.iter().any(|listener| listener.covers(other)))
+}

@@ -1,0 +1,119 @@
+//! The commands that store certificates and turn on their renewal.
+
+use std::net::IpAddr;
+
+use model::Kind;
+
+use super::Output;
+use crate::{SourcePosition, host, text};
+
+/// The folders in which ACME clients keep certificates, without a leading dot.
+const ACME_FOLDERS: [&str; 6] = ["letsencrypt", "certbot", "acme.sh", "acme", "dehydrated", "lego"];
+/// The maximum number of hosts in a certificate of Let's Encrypt.
+const ACME_HOSTS_MAX: usize = 100;
+
+const ORDERED: &str = "the script lets the cluster order and renew certificates at Let's Encrypt. All their \
+    hosts must lead to the nodes, or else need DNS-01. Check with `gwctl doctor`";
+
+/// A certificate of the old gateway.
+#[derive(Debug)]
+pub(super) struct Certificate {
+    preferred_name: String,
+    /// The options that store its files. Empty if it must be ordered.
+    files: String,
+    /// True if it came from an ACME authority.
+    is_acme: bool,
+    hosts: Vec<String>,
+    position: SourcePosition,
+}
+
+impl Output {
+    /// Adds a certificate whose files are on the machine of the old gateway. If several servers use
+    /// the same files, the certificate gets the hosts of all.
+    pub(crate) fn add_certificate(
+        &mut self,
+        preferred_name: &str,
+        (chain, key): (&str, &str),
+        options: &str,
+        hosts: &[String],
+        position: &SourcePosition,
+    ) {
+        if chain.contains('$') {
+            let text = format!("`{chain}` has variables: add each certificate with `gwctl certificate add`");
+            return self.report_step(position, text);
+        }
+        let files = format!(" --chain {} --key {}{options}", text::shell(chain), text::shell(key));
+        if let Some(known) = self.certificates.iter_mut().find(|known| known.files == files) {
+            return known.hosts.extend_from_slice(hosts);
+        }
+        let is_acme = chain.split('/').any(|folder| ACME_FOLDERS.contains(&folder.trim_start_matches('.')));
+        let (preferred_name, hosts, position) = (preferred_name.to_owned(), hosts.to_vec(), position.clone());
+        self.certificates.push(Certificate { preferred_name, files, is_acme, hosts, position });
+    }
+
+    /// Adds a certificate that the old gateway ordered by itself.
+    pub(crate) fn order_certificate(&mut self, hosts: &[String], position: &SourcePosition) {
+        // A wildcard must not keep the other hosts from getting their certificate.
+        let (wildcards, exact): (Vec<String>, Vec<String>) =
+            hosts.iter().cloned().partition(|host| host.contains('*'));
+        for hosts in [exact, wildcards].into_iter().filter(|part| !part.is_empty() || hosts.is_empty()) {
+            if !self.certificates.iter().any(|known| known.files.is_empty() && known.hosts == hosts) {
+                let preferred_name = hosts.first().cloned().unwrap_or_default();
+                let (files, position) = (String::new(), position.clone());
+                self.certificates.push(Certificate { preferred_name, files, is_acme: true, hosts, position });
+            }
+        }
+    }
+
+    /// Reports a certificate that is only copied.
+    pub(crate) fn report_no_renewal(&mut self, position: &SourcePosition) {
+        let text = "nothing renews this certificate in the cluster. Run `gwctl certificate set NAME` with \
+                    `--acme --host HOST`, or with `--chain` and `--key` after each renewal";
+        self.report_step(position, text);
+    }
+
+    /// Adds the commands for all certificates to the script.
+    pub(super) fn write_certificates(&mut self) {
+        for Certificate { preferred_name, files, is_acme, mut hosts, position } in
+            std::mem::take(&mut self.certificates)
+        {
+            let name = self.certificate_name(&preferred_name);
+            hosts
+                .retain(|name| host::is_valid(name) && name.contains('.') && name.parse::<IpAddr>().is_err());
+            hosts.sort();
+            hosts.dedup();
+            let options: String = hosts.iter().map(|host| format!(" --host {}", text::shell(host))).collect();
+            let (add, set) =
+                (format!("gwctl certificate add {name}"), format!("gwctl certificate set {name}"));
+            let mut commands = Vec::from_iter((!files.is_empty()).then(|| format!("{set}{files}")));
+            if !is_acme || hosts.is_empty() || hosts.len() > ACME_HOSTS_MAX {
+                self.report_no_renewal(&position);
+            } else if options.contains('*') {
+                let command = if files.is_empty() { add } else { set };
+                let text = format!(
+                    "nothing renews this certificate, because wildcards need DNS-01. Run `{command} \
+                     --acme{options}` with `--acme-dns-server` or `--acme-dns-webhook`"
+                );
+                self.report_step(&position, text);
+            } else {
+                // `set` needs an existing certificate, and `add` fails if the script runs again.
+                let create =
+                    if files.is_empty() { format!("{add} --acme{options} || ") } else { String::new() };
+                commands.push(format!("{create}{set} --acme{options}"));
+                self.report_step(&position, ORDERED);
+            }
+            self.script.extend((!commands.is_empty()).then(|| commands.join("\n")));
+        }
+    }
+
+    /// Returns a name that no command of the script has yet.
+    fn certificate_name(&self, preferred_name: &str) -> String {
+        let first = self.unique_name(Kind::Certificate, preferred_name);
+        let is_free = |name: &String| {
+            let start = format!("gwctl certificate set {name} ");
+            !self.script.iter().any(|command| command.contains(&start))
+        };
+        let more = (2..).map(|number| format!("{first}-{number}"));
+        std::iter::once(first.clone()).chain(more).find(is_free).unwrap_or_default()
+    }
+}

@@ -1,0 +1,59 @@
+//! Each imported certificate is renewed, or the report says that it is not.
+
+use import::{Imported, Options};
+
+/// Imports a server for each name. All have the certificate in this folder.
+fn nginx(folder: &str, names: &[&str]) -> Imported {
+    let server = |name: &&str| {
+        format!(
+            "server {{ listen 443 ssl; server_name {name};
+               ssl_certificate {folder}/c.pem; ssl_certificate_key {folder}/k.pem;
+               location ^~ /.well-known/acme-challenge/ {{ root /var/www; }}
+               location / {{ proxy_pass http://app; }} }}"
+        )
+    };
+    let servers: Vec<String> = names.iter().map(server).collect();
+    import::nginx("n", &servers.concat(), &|_: &str| Vec::new(), &Options::default()).unwrap()
+}
+
+fn commands(imported: &Imported) -> Vec<&str> {
+    imported.credentials.lines().filter(|line| line.starts_with("gwctl ")).collect()
+}
+
+fn reports(imported: &Imported, part: &str) -> bool {
+    imported.findings.iter().any(|finding| finding.text.contains(part))
+}
+
+#[test]
+fn a_certificate_of_an_acme_client_is_stored_and_then_renewed_for_all_its_hosts() {
+    for folder in ["/etc/letsencrypt/live/a", "/root/.acme.sh/a", "/var/lib/dehydrated/certs", "/srv/.lego"] {
+        let imported = nginx(folder, &["a.example", "b.example localhost 192.0.2.1"]);
+        let store = format!("gwctl certificate set a.example --chain {folder}/c.pem --key {folder}/k.pem");
+        let order = "gwctl certificate set a.example --acme --host a.example --host b.example";
+        assert_eq!(commands(&imported), [store.as_str(), order]);
+        assert!(!reports(&imported, "nothing renews"));
+        assert_eq!((imported.routes, imported.closed), (2, 0));
+    }
+}
+
+#[test]
+fn a_certificate_without_renewal_is_reported() {
+    for (folder, name, part) in [
+        ("/etc/ssl", "a.example", "nothing renews"),
+        ("/etc/letsencrypt", "_", "nothing renews"),
+        ("/etc/letsencrypt", ".a.example", "wildcards need DNS-01"),
+    ] {
+        let imported = nginx(folder, &[name]);
+        assert!(reports(&imported, part), "{name}");
+        assert!(commands(&imported).len() == 1 && !imported.credentials.contains("--acme"), "{name}");
+    }
+}
+
+#[test]
+fn a_certificate_without_files_is_created_in_spite_of_a_wildcard() {
+    let text = "services: [{url: 'http://s', routes: [{paths: [/]}]}]
+plugins: [{name: acme, config: {domains: [a.example, '*.b.example']}}]";
+    let imported = import::kong("k", text, &Options::default()).unwrap();
+    assert!(commands(&imported)[0].starts_with("gwctl certificate add a.example --acme --host a.example ||"));
+    assert!(reports(&imported, "`gwctl certificate add b.example --acme --host '*.b.example'`"));
+}

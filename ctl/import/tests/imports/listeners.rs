@@ -1,0 +1,123 @@
+//! Sites that an address or a port kept internal.
+
+use import::{Effect, Imported, Options};
+use serde_json::json;
+
+use crate::config;
+
+/// Two addresses, and whether the site at each of them is opened.
+const PAIRS: [(&str, &str, [bool; 2]); 14] = [
+    ("203.0.113.5:80", "10.0.0.5:80", [true, false]),
+    ("0.0.0.0:80", "100.100.1.1:80", [true, false]),
+    ("[::]:80", "[fd00::5]:80", [true, false]),
+    ("[::]:80", "[::1]:80", [true, false]),
+    ("0.0.0.0:80", "0.0.0.0:8080", [true, false]),
+    ("0.0.0.0:8080", "0.0.0.0:9000", [true, false]),
+    ("0.0.0.0:3000", "127.0.0.1:80", [true, false]),
+    ("10.0.0.5:80", "10.0.0.5:8081", [true, false]),
+    ("10.0.0.5:80", "192.168.0.5:80", [false, false]),
+    ("0.0.0.0:3000", "0.0.0.0:4000", [false, false]),
+    ("10.0.0.5:80", "10.0.0.5:80", [true, true]),
+    ("0.0.0.0:3000", "0.0.0.0:3000", [true, true]),
+    ("0.0.0.0:80", "[::]:80", [true, true]),
+    ("203.0.113.5:80", "203.0.113.6:80", [true, true]),
+];
+
+/// Imports the servers `a.example` and `b.example` with these directives.
+fn nginx(a: &str, b: &str) -> Imported {
+    let server = |name: &str, head: &str| {
+        format!("server {{ {head}; server_name {name}.example; location / {{ proxy_pass http://{name}; }} }}")
+    };
+    let options = Options { old_gateway: Some("http://10.0.0.5".to_owned()), ..Options::default() };
+    import::nginx("n", &(server("a", a) + &server("b", b)), &|_: &str| Vec::new(), &options).unwrap()
+}
+
+/// Returns whether any route forwards to `a`, and to `b`.
+fn opened(imported: &Imported) -> [bool; 2] {
+    config(&imported.document, &[]);
+    let routes = || imported.value["routes"].as_object().into_iter().flat_map(|routes| routes.values());
+    assert!(routes().all(|route| route["upstream"] != "old-gateway"));
+    ["a", "b"].map(|name| routes().any(|route| route["upstream"] == name))
+}
+
+fn effect(imported: &Imported, part: &str) -> Option<Effect> {
+    imported.findings.iter().find(|finding| finding.text.contains(part)).map(|finding| finding.effect)
+}
+
+#[test]
+fn nginx_opens_only_the_most_public_servers() {
+    let own = [
+        ("80", "unix:/run/b.sock", [true, false]),
+        ("*:80", "intranet:80", [true, false]),
+        ("80", "10.0.0.5 default_server", [true, false]),
+        ("80", "10.0.0.5:80; listen 203.0.113.5:80", [true, true]),
+        ("10.0.0.5:80; listen [fd00::5]:80", "10.0.0.5:80; listen [fd00::5]:80", [true, true]),
+    ];
+    for (a, b, want) in PAIRS.into_iter().chain(own) {
+        let imported = nginx(&format!("listen {a}"), &format!("listen {b}"));
+        assert_eq!(opened(&imported), want, "{a} {b}");
+        assert_eq!(effect(&imported, "may be internal").is_some(), want != [true, true], "{a} {b}");
+    }
+}
+
+#[test]
+fn traefik_opens_only_the_most_public_entry_points() {
+    for (a, b, want) in PAIRS {
+        let settings = json!({"entryPoints": {"a": {"address": a}, "b": {"address": b}}}).to_string();
+        let router = |name: &str| json!({"rule": format!("Host(`{name}.example`)"), "entryPoints": [name], "service": name});
+        let service = json!({"loadBalancer": {"servers": [{"url": "http://s"}]}});
+        let http = json!({"routers": {"a": router("a"), "b": router("b")}, "services": {"a": service, "b": service}});
+        let dynamic = json!({"http": http}).to_string();
+        let files = [("traefik.yml", settings.as_str()), ("dynamic.yml", dynamic.as_str())];
+        let imported = import::traefik(&files, &|_| None, &Options::default()).unwrap();
+        assert_eq!(opened(&imported), want, "{a} {b}");
+    }
+}
+
+#[test]
+fn the_gateway_api_opens_only_the_most_public_listeners() {
+    let manifests = |name: &str, address: &str| {
+        let (ip, port) = address.rsplit_once(':').unwrap();
+        let ip = ip.trim_matches(['[', ']']);
+        format!(
+            "kind: Gateway\nmetadata: {{name: {name}}}\n\
+             spec: {{addresses: [{{value: '{ip}'}}], listeners: [{{port: {port}, protocol: HTTP}}]}}\n---\n\
+             kind: HTTPRoute\nmetadata: {{name: {name}}}\n\
+             spec: {{parentRefs: [{{name: {name}}}], hostnames: [{name}.example], \
+             rules: [{{backendRefs: [{{name: {name}}}]}}]}}\n"
+        )
+    };
+    for (a, b, want) in PAIRS {
+        let text = format!("{}---\n{}", manifests("a", a), manifests("b", b));
+        assert_eq!(opened(&import::gateway_api("g", &text, &Options::default()).unwrap()), want, "{a} {b}");
+    }
+}
+
+#[test]
+fn kong_leaves_out_hosts_with_a_port_of_their_own() {
+    for (a, b, closed) in [("a", "b:9000", 1), ("a:9000", "b:9000", 0), ("a:443", "b:8000", 0)] {
+        let text =
+            format!("services: [{{url: 'http://s', routes: [{{hosts: ['{a}']}}, {{hosts: ['{b}']}}]}}]");
+        assert_eq!(import::kong("k", &text, &Options::default()).unwrap().closed, closed, "{a} {b}");
+    }
+}
+
+#[test]
+fn an_internal_listen_gives_a_public_server_no_scheme_and_no_hosts() {
+    let imported = nginx("listen 10.0.0.5:80 default_server; listen 443 ssl", "listen 443 ssl");
+    let route = &imported.value["routes"]["a.example"];
+    assert_eq!((&route["hosts"], &route["https_redirect"]), (&json!(["a.example"]), &json!(true)));
+}
+
+#[test]
+fn an_open_server_that_gains_clients_is_reported() {
+    for (a, b, part, want) in [
+        ("10.0.0.5:80", "10.0.0.5:80", "only at `10.0.0.5`", Some(Effect::Step)),
+        ("80", "203.0.113.5:80", "only at `203.0.113.5`", Some(Effect::Breaking)),
+        ("203.0.113.5:80", "203.0.113.5:80", "only at", None),
+        ("80", "443 ssl", "has no TLS", Some(Effect::Changed)),
+        ("80", "443 ssl", "has only TLS", Some(Effect::Changed)),
+    ] {
+        assert_eq!(effect(&nginx(&format!("listen {a}"), &format!("listen {b}")), part), want, "{a} {b}");
+    }
+}
