@@ -15,6 +15,9 @@ use super::{renewal_info::Advice, target::Target};
 const BACKOFF_S: [u64; 4] = [5, 60, 600, 3_600];
 /// The maximum number of running jobs of one kind at one authority.
 const JOBS_MAX: usize = 32;
+/// How long an order with DNS-01 counts towards [`JOBS_MAX`], in seconds. After that it is waiting
+/// for name servers, which costs the authority nothing.
+const DNS_SLOT_S: u64 = 60;
 
 /// Returns the backoff after this number of attempts, in seconds. A short-lived certificate gets
 /// several attempts in the last third of its lifetime.
@@ -62,6 +65,7 @@ struct Tracked {
 struct Running {
     target: Option<Arc<Target>>,
     cancel: CancellationToken,
+    started_at_s: u64,
 }
 
 /// The certificates that authorities renew, and the running jobs.
@@ -84,7 +88,7 @@ impl Schedule {
                 self.tracked.insert(name.clone(), Tracked { changed: entry.changed, target, advice });
             }
         }
-        for Running { target, cancel } in self.running.values() {
+        for Running { target, cancel, .. } in self.running.values() {
             let Some(old) = target else { continue };
             if self.tracked.get(&old.name).is_none_or(|now| now.target.settings != old.settings) {
                 cancel.cancel();
@@ -102,7 +106,7 @@ impl Schedule {
             Job::Delete(..) => None,
         };
         let cancel = CancellationToken::new();
-        self.running.insert(job.id(), Running { target, cancel: cancel.clone() });
+        self.running.insert(job.id(), Running { target, cancel: cancel.clone(), started_at_s: now_s });
         Some((job, cancel))
     }
 
@@ -123,11 +127,14 @@ impl Schedule {
     }
 
     /// Returns the certificates for which a job of this kind may start.
-    fn with_free_slot(&self, kind: JobKind) -> Vec<&Tracked> {
+    fn with_free_slot(&self, kind: JobKind, now_s: u64) -> Vec<&Tracked> {
         let mut counts = BTreeMap::<&str, usize>::new();
-        let of_kind = self.running.iter().filter(|(id, _)| id.0 == kind);
-        for target in of_kind.filter_map(|(_, running)| running.target.as_ref()) {
-            *counts.entry(target.acme.directory.as_str()).or_default() += 1;
+        for (_, running) in self.running.iter().filter(|(id, _)| id.0 == kind) {
+            if let Some(target) = &running.target
+                && (target.acme.dns.is_none() || now_s < running.started_at_s + DNS_SLOT_S)
+            {
+                *counts.entry(target.acme.directory.as_str()).or_default() += 1;
+            }
         }
         let is_free = |target: &Target| {
             counts.get(target.acme.directory.as_str()).is_none_or(|count| *count < JOBS_MAX)
@@ -137,7 +144,7 @@ impl Schedule {
     }
 
     fn next_order(&self, orders: &Orders, now_s: u64) -> Option<Job> {
-        let due = self.with_free_slot(JobKind::Order).into_iter().filter_map(|tracked| {
+        let due = self.with_free_slot(JobKind::Order, now_s).into_iter().filter_map(|tracked| {
             let Tracked { target, advice, .. } = tracked;
             let is_advised = advice.renew_at_s.is_some_and(|at_s| at_s <= now_s)
                 && orders.wait_s(&target.early_key, now_s) == 0;
@@ -166,7 +173,7 @@ impl Schedule {
     }
 
     fn next_lookup(&self, now_s: u64) -> Option<Job> {
-        let tracked = self.with_free_slot(JobKind::LookUp).into_iter().find(|tracked| {
+        let tracked = self.with_free_slot(JobKind::LookUp, now_s).into_iter().find(|tracked| {
             let Tracked { target, advice, .. } = tracked;
             advice.look_up_at_s <= now_s && now_s < target.due_at_s && target.spec.acme_account.is_some()
         })?;

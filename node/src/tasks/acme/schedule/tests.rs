@@ -23,8 +23,12 @@ impl World {
     /// Stores a new certificate that [`AUTHORITY`] has issued for `a.example`. It is due at once
     /// with any other host or directory.
     fn put(&mut self, certificate: &str, host: &str, directory: &str) -> Target {
+        self.put_with(certificate, host, &json!({"directory": directory}))
+    }
+
+    fn put_with(&mut self, certificate: &str, host: &str, acme: &serde_json::Value) -> Target {
         let chain = rcgen::generate_simple_self_signed(["a.example".to_owned()]).unwrap().cert.pem();
-        let (account, acme) = (json!({"directory": AUTHORITY}).to_string(), json!({"directory": directory}));
+        let account = json!({"directory": AUTHORITY}).to_string();
         let spec = json!({"chain": chain, "key": "", "hosts": [host], "acme": acme, "acme_account": account});
         let op =
             Op::Put { kind: Kind::Certificate, name: name(certificate), doc: document::canonical(&spec) };
@@ -83,6 +87,19 @@ fn orders_that_hang_or_keep_failing_do_not_hold_up_others() {
     assert_eq!(world.start(JobKind::Order, NOW_S), ["elsewhere"]);
     world.schedule.finish(&(JobKind::Order, name("c0")), None);
     assert_eq!(world.start(JobKind::Order, NOW_S), ["new"]);
+}
+
+#[test]
+fn orders_that_wait_for_name_servers_free_their_slots() {
+    let mut world = World::default();
+    let acme = json!({"directory": AUTHORITY, "dns": {"webhook": "https://dns.example"}});
+    for number in 0..JOBS_MAX {
+        world.put_with(&format!("c{number}"), "b.example", &acme);
+    }
+    assert_eq!(world.start(JobKind::Order, NOW_S).len(), JOBS_MAX);
+    world.put("new", "c.example", AUTHORITY);
+    assert!(world.start(JobKind::Order, NOW_S + DNS_SLOT_S - 1).is_empty());
+    assert_eq!(world.start(JobKind::Order, NOW_S + DNS_SLOT_S), ["new"]);
 }
 
 #[test]
