@@ -1,6 +1,7 @@
 //! Publishes and deletes the TXT records of DNS-01 challenges (RFC 8555, section 8.4).
 
 mod lookup;
+mod propagation;
 mod update;
 mod webhook;
 
@@ -11,17 +12,26 @@ use futures::future::join_all;
 use gateway::outside::HttpClient;
 use model::AcmeDns;
 use resolver::{Resolver, proto::rr::Name};
-use tokio::{runtime::Handle, time::timeout};
+use tokio::{
+    runtime::Handle,
+    time::{Instant, sleep_until, timeout},
+};
 
-use self::{lookup::Txt, update::Updater, webhook::Webhook};
+use self::{lookup::Source, propagation::Wait, update::Updater, webhook::Webhook};
 use super::session::Handles;
 
-/// How long to wait for the name servers, before the authority checks anyway.
-const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(120);
-/// The time between two queries to a name server that lacks a record.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of records whose name servers are asked at the same time.
+const POLLED_MAX: usize = 8;
 /// How long an order waits for the deletion of its records. The deletion then continues in a task.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A TXT value with its name.
+#[derive(Clone)]
+struct Txt {
+    /// The name at the end of the CNAME records.
+    name: Name,
+    value: String,
+}
 
 /// A change of one TXT value. Other values under the same name stay.
 #[derive(Clone, Copy)]
@@ -82,46 +92,80 @@ pub(super) struct Records {
     provider: Arc<Provider>,
     resolver: Resolver,
     published: Vec<Txt>,
+    wait: Wait,
 }
 
 impl Records {
+    /// `attempts` is the number of earlier attempts to get this certificate.
+    ///
     /// # Errors
     /// If the secret is missing or malformed.
-    pub(super) fn new(handles: &Handles, dns: &AcmeDns) -> anyhow::Result<Self> {
+    pub(super) fn new(handles: &Handles, dns: &AcmeDns, attempts: usize) -> anyhow::Result<Self> {
         let provider = Arc::new(Provider::new(handles, dns)?);
-        Ok(Self { provider, resolver: handles.connector.resolver.clone(), published: Vec::new() })
+        let resolver = handles.connector.resolver.clone();
+        Ok(Self { provider, resolver, published: Vec::new(), wait: Wait::after_attempts(attempts) })
     }
 
-    /// Adds the value for a host. A wildcard has the same record name as its parent.
-    pub(super) async fn publish(&mut self, host: &str, value: String) -> anyhow::Result<()> {
-        let name = Name::from_ascii(format!("_acme-challenge.{}.", host.trim_start_matches("*.")))?;
-        let txt = lookup::locate(&self.resolver, name, value).await?;
-        // The record may exist even if the response is lost.
-        self.published.push(txt.clone());
-        let added = self.provider.apply(Action::Add, &txt).await;
-        added.with_context(|| format!("add the TXT record {}", txt.name.to_ascii()))
+    /// Returns the longest time that [`Self::wait_for_name_servers`] takes.
+    pub(super) fn wait_max(&self) -> Duration {
+        self.wait.lacking
     }
 
-    /// Waits until all name servers have the values, but at most for [`PROPAGATION_TIMEOUT`].
+    fn sources(&self) -> Vec<Source<'_>> {
+        match &*self.provider {
+            Provider::Update(updater) => updater.sources().to_vec(),
+            Provider::Webhook(_) => vec![Source::Resolver(&self.resolver)],
+        }
+    }
+
+    /// Adds the value of each host. A wildcard has the same record name as its parent.
+    pub(super) async fn publish(&mut self, values: Vec<(String, String)>) -> anyhow::Result<()> {
+        // All lookups come first. A new record changes the names that a wildcard CNAME matches, so
+        // the resolver's cached CNAME would then look like a real one.
+        let mut records = Vec::new();
+        for (host, value) in values {
+            let name = Name::from_ascii(format!("_acme-challenge.{}.", host.trim_start_matches("*.")))?;
+            records.push(Txt { name: lookup::follow_cnames(&self.sources(), name).await?, value });
+        }
+        for txt in records {
+            // The record may exist even if the response is lost.
+            self.published.push(txt.clone());
+            let added = self.provider.apply(Action::Add, &txt).await;
+            added.with_context(|| format!("add the TXT record {}", txt.name.to_ascii()))?;
+        }
+        Ok(())
+    }
+
+    /// Waits until all name servers have the values, or until the wait ends. Only the authority's
+    /// check can fail the order, because the authority may see other name servers.
     pub(super) async fn wait_for_name_servers(&self) {
+        let start = Instant::now();
         let waiting = async {
-            for txt in &self.published {
-                let servers = txt.name_servers.iter();
-                join_all(servers.map(|server| self.wait_for(server, txt))).await;
+            let mut confirmed = Vec::new();
+            for records in self.published.chunks(POLLED_MAX) {
+                confirmed.extend(join_all(records.iter().map(|txt| self.wait_for(txt, start))).await);
             }
+            !confirmed.contains(&false)
         };
-        if timeout(PROPAGATION_TIMEOUT, waiting).await.is_err() {
+        if timeout(self.wait_max(), waiting).await != Ok(true) {
             tracing::warn!(
                 "a name server lacks a TXT record or can't be reached; the authority checks anyway"
             );
         }
     }
 
-    async fn wait_for(&self, server: &Name, txt: &Txt) {
-        while let Err(error) = lookup::confirm(&self.resolver, server, txt).await {
-            tracing::debug!(%server, error = format!("{error:#}"), "waiting for a name server");
-            tokio::time::sleep(POLL_INTERVAL).await;
+    /// True if all name servers have confirmed the value.
+    async fn wait_for(&self, txt: &Txt, start: Instant) -> bool {
+        let Some(servers) = lookup::find_name_servers(&self.sources(), &txt.name).await else {
+            sleep_until(start + self.wait.unknown).await;
+            return false;
+        };
+        let mut polls = Vec::new();
+        for server in &servers {
+            let check = move || lookup::has_value(&self.resolver, server, &txt.name, &txt.value);
+            polls.push(self.wait.poll(start, check));
         }
+        !join_all(polls).await.contains(&false)
     }
 
     /// Deletes the records. The next attempt may get the same values, so it should start afterwards.
@@ -145,3 +189,6 @@ impl Drop for Records {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

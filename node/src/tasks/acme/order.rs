@@ -26,7 +26,7 @@ use super::{
 };
 use crate::cluster::questions::{Question, Responders};
 
-/// How long an order may take.
+/// How long an order may take, besides the wait for its TXT records.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(300);
 /// The polling policy for the order status. Validating a blocked port takes over ten seconds.
 const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.3).timeout(Duration::from_secs(120));
@@ -64,7 +64,9 @@ pub(super) async fn order(
     target: &Target,
     kind: ChallengeType,
 ) -> anyhow::Result<Issued> {
-    let mut records = target.acme.dns.as_ref().map(|dns| Records::new(&session.handles, dns)).transpose()?;
+    let records = target.acme.dns.as_ref().map(|dns| Records::new(&session.handles, dns, session.attempts));
+    let mut records = records.transpose()?;
+    let timeout = ORDER_TIMEOUT + records.as_ref().map_or(Duration::ZERO, Records::wait_max);
     let ordering = Box::pin(async {
         let (mut order, account) = create_order(session, accounts, target).await?;
         match &mut records {
@@ -86,7 +88,7 @@ pub(super) async fn order(
         let chain = order.poll_certificate(&POLLING).await.context("get the certificate")?;
         Ok::<_, anyhow::Error>(Issued { chain, key: Secret(key), account })
     });
-    let ordered = tokio::time::timeout(ORDER_TIMEOUT, ordering).await;
+    let ordered = tokio::time::timeout(timeout, ordering).await;
     if let Some(records) = records {
         Box::pin(records.delete()).await;
     }
@@ -164,7 +166,7 @@ async fn answer_challenges(handles: &Handles, order: &mut Order, kind: Challenge
 
 /// Publishes all TXT values, waits once for the name servers, and asks the authority to validate them.
 async fn answer_by_dns(records: &mut Records, order: &mut Order) -> anyhow::Result<()> {
-    let mut authorizations = order.authorizations();
+    let (mut authorizations, mut values) = (order.authorizations(), Vec::new());
     while let Some(authorization) = authorizations.next().await {
         let mut authorization = authorization.context("get a challenge")?;
         if authorization.status == AuthorizationStatus::Valid {
@@ -174,9 +176,9 @@ async fn answer_by_dns(records: &mut Records, order: &mut Order) -> anyhow::Resu
         let challenge = authorization
             .challenge(ChallengeType::Dns01)
             .with_context(|| format!("the authority does not check {host} by DNS"))?;
-        let value = challenge.key_authorization().dns_value();
-        Box::pin(records.publish(&host, value)).await?;
+        values.push((host, challenge.key_authorization().dns_value()));
     }
+    Box::pin(records.publish(values)).await?;
     Box::pin(records.wait_for_name_servers()).await;
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {

@@ -110,7 +110,7 @@ pub(super) struct Session {
     pub(super) acme: Arc<Acme>,
     /// The number of earlier attempts. Each attempt begins with another node, because a node may
     /// get the directory and still fail to complete an order.
-    attempts: usize,
+    pub(super) attempts: usize,
     node: Arc<OnceLock<NodeId>>,
 }
 

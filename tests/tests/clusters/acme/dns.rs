@@ -31,6 +31,7 @@ $TTL 60
 @ NS ns
 ns A 127.0.0.1
 _acme-challenge TXT foreign
+* CNAME elsewhere.invalid.
 _acme-challenge.b.c CNAME proof
 ";
 const KNOT_CONFIG: &str = "\
@@ -131,8 +132,8 @@ fn start_webhook() -> String {
     url
 }
 
-fn start_cluster() -> Cluster {
-    let environment = BTreeMap::from([("PHALANX_DNS_SERVERS".to_owned(), NAME_SERVER.to_owned())]);
+fn start_cluster(resolver: &str) -> Cluster {
+    let environment = BTreeMap::from([("PHALANX_DNS_SERVERS".to_owned(), resolver.to_owned())]);
     let cluster = Cluster::form_of(gwnode(), environment, 1);
     for (name, value) in [("tsig", TSIG_SECRET), ("hook", "Bearer hush"), ("wrong", "d3Jvbmc=")] {
         cluster.admin(0).must("PUT", &format!("/v1/secrets/{name}"), &json!({"value": value}));
@@ -140,13 +141,14 @@ fn start_cluster() -> Cluster {
     cluster
 }
 
-/// Adds the certificate `shop` for a wildcard, its parent, and a host with a CNAME.
+/// Adds the certificate `shop` for a wildcard, its parent, a host with a CNAME, and a host that only
+/// the wildcard CNAME matches.
 fn order(cluster: &Cluster, authority: &Authority, flags: &str) {
     let ca = authority.dir.path().join("ca.pem");
     fs::write(&ca, &authority.ca).unwrap();
     let command = format!(
         "certificate add shop --acme --host *.a.example --host a.example --host b.c.a.example \
-         --acme-directory {} {flags} --acme-ca",
+         --host d.e.a.example --acme-directory {} {flags} --acme-ca",
         authority.directory
     );
     let socket = cluster.admin(0).socket().display().to_string();
@@ -170,7 +172,7 @@ fn webhook_flags(secret: &str) -> String {
 #[ignore = "needs Knot and Pebble: run `cargo xtask test`"]
 fn a_wildcard_is_issued_at_the_first_attempt() {
     in_own_network("acme::dns::a_wildcard_is_issued_at_the_first_attempt", || {
-        let (_knot, cluster) = (Knot::start(), start_cluster());
+        let (_knot, cluster) = (Knot::start(), start_cluster(NAME_SERVER));
         let resolver: Option<SocketAddr> = NAME_SERVER.parse().ok();
         let authority = Authority::launch(free_port().port(), free_port().port(), 86_400, &[], resolver);
         for (flags, secret) in [(update_flags("tsig"), "tsig"), (webhook_flags("hook"), "hook")] {
@@ -189,9 +191,23 @@ fn a_wildcard_is_issued_at_the_first_attempt() {
 
 #[test]
 #[ignore = "needs Knot and Pebble: run `cargo xtask test`"]
+fn an_update_needs_no_resolver_that_knows_the_zone() {
+    in_own_network("acme::dns::an_update_needs_no_resolver_that_knows_the_zone", || {
+        // Nothing listens at the address of the node's resolver.
+        let (_knot, cluster) = (Knot::start(), start_cluster("127.0.0.1:54"));
+        let resolver: Option<SocketAddr> = NAME_SERVER.parse().ok();
+        let authority = Authority::launch(free_port().port(), free_port().port(), 86_400, &[], resolver);
+        order(&cluster, &authority, &update_flags("tsig"));
+        next_certificate(&cluster, 0, &Value::Null);
+        wait_for_clean_zone();
+    });
+}
+
+#[test]
+#[ignore = "needs Knot and Pebble: run `cargo xtask test`"]
 fn a_failure_is_reported_and_leaves_no_records() {
     in_own_network("acme::dns::a_failure_is_reported_and_leaves_no_records", || {
-        let (_knot, cluster) = (Knot::start(), start_cluster());
+        let (_knot, cluster) = (Knot::start(), start_cluster(NAME_SERVER));
         // This authority asks another name server, so its checks fail.
         let authority = Authority::start(free_port().port(), free_port().port(), 86_400);
         for (flags, reason) in [

@@ -1,16 +1,22 @@
-//! Finds the zone of a TXT record, and sends messages to its name servers.
+//! Finds the name, the zone and the name servers of a TXT record.
+//!
+//! With split-horizon DNS, the node's resolver sees other zones than the authority, or none. So the
+//! server that gets the updates is asked first, and a failed lookup never ends an order.
 
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use base::random;
 use resolver::{
     Resolver,
     proto::{
-        op::{Message, Query},
+        op::{Message, Query, ResponseCode},
         rr::{Name, RData, Record, RecordType},
     },
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::update::Updater;
 
 const DNS_PORT: u16 = 53;
 /// How long a server may take to answer.
@@ -20,76 +26,116 @@ const CNAMES_MAX: usize = 8;
 /// The maximum number of name servers of a zone that are asked.
 const NAME_SERVERS_MAX: usize = 16;
 
-/// A TXT value with its location.
-#[derive(Clone)]
-pub(super) struct Txt {
-    /// The name at the end of the CNAME records.
-    pub(super) name: Name,
-    pub(super) value: String,
-    pub(super) zone: Name,
-    pub(super) name_servers: Vec<Name>,
+/// A server that answers queries. Lists of sources begin with the most reliable one.
+#[derive(Clone, Copy)]
+pub(super) enum Source<'a> {
+    /// The server that gets the updates. It answers only for its own zones.
+    Primary(&'a Updater),
+    Resolver(&'a Resolver),
 }
 
-/// Finds the name, the zone and the name servers for a value.
-pub(super) async fn locate(resolver: &Resolver, name: Name, value: String) -> anyhow::Result<Txt> {
-    let name = follow_cnames(resolver, name).await?;
-    let zone = find_zone(resolver, &name).await?;
-    let records = query(resolver, &zone, RecordType::NS).await?;
-    let name_servers = records.into_iter().filter_map(|record| match record.data {
-        RData::NS(server) => Some(server.0),
-        _ => None,
-    });
-    let name_servers: Vec<Name> = name_servers.take(NAME_SERVERS_MAX).collect();
-    ensure!(!name_servers.is_empty(), "the zone {zone} has no NS records");
-    Ok(Txt { name, value, zone, name_servers })
+impl Source<'_> {
+    /// Returns the records with exactly this name and type, or `None` if the lookup fails.
+    async fn query(self, name: &Name, kind: RecordType) -> Option<Vec<RData>> {
+        let records = match self {
+            Self::Primary(updater) => updater.query(name, kind).await,
+            Self::Resolver(resolver) => {
+                resolver.lookup_records(&name.to_ascii(), kind).await.map_err(anyhow::Error::from)
+            }
+        };
+        let records = records.inspect_err(|error| tracing::debug!(%name, %kind, %error, "a lookup failed"));
+        let is_match = |record: &Record| record.name == *name && record.record_type() == kind;
+        Some(records.ok()?.into_iter().filter(is_match).map(|record| record.data).collect())
+    }
 }
 
-async fn follow_cnames(resolver: &Resolver, mut name: Name) -> anyhow::Result<Name> {
+/// Returns the name at the end of the CNAME records.
+pub(super) async fn follow_cnames(sources: &[Source<'_>], mut name: Name) -> anyhow::Result<Name> {
     for _ in 0..=CNAMES_MAX {
-        let records = query(resolver, &name, RecordType::CNAME).await?;
-        let target = records.into_iter().find_map(|record| match record.data {
-            RData::CNAME(target) if record.name == name => Some(target.0),
-            _ => None,
-        });
-        let Some(target) = target else { return Ok(name) };
+        let Some(target) = find_cname(sources, &name).await else { return Ok(name) };
         name = target;
     }
     bail!("more than {CNAMES_MAX} CNAME records lead to {name}: check them for a loop")
 }
 
-/// Returns the owner of the closest SOA record. Some resolvers leave it out of negative responses,
-/// so the parents are asked for as well.
-async fn find_zone(resolver: &Resolver, name: &Name) -> anyhow::Result<Name> {
-    let is_zone = |record: &Record| record.record_type() == RecordType::SOA && record.name.zone_of(name);
-    let mut candidate = name.clone();
-    while !candidate.is_root() {
-        let records = query(resolver, &candidate, RecordType::SOA).await?;
-        if let Some(soa) = records.into_iter().find(is_zone) {
-            return Ok(soa.name);
-        }
-        candidate = candidate.base_name();
+/// Returns the target of a CNAME record, unless a wildcard has synthesized the record. The new TXT
+/// record hides a wildcard (RFC 4592, section 2.2.1).
+async fn find_cname(sources: &[Source<'_>], name: &Name) -> Option<Name> {
+    for source in sources {
+        let Some(found) = source.query(name, RecordType::CNAME).await else { continue };
+        let Some(RData::CNAME(target)) = found.first() else { return None };
+        let sibling = name.base_name().prepend_label(format!("{:x}", random::number())).ok()?;
+        let of_sibling = source.query(&sibling, RecordType::CNAME).await.unwrap_or_default();
+        return (of_sibling != found).then(|| target.0.clone());
     }
-    bail!("{name} is in no zone with an SOA record: check the setting dns_servers")
+    None
 }
 
-async fn query(resolver: &Resolver, name: &Name, kind: RecordType) -> anyhow::Result<Vec<Record>> {
-    let name = name.to_ascii();
-    let records = resolver.lookup_records(&name, kind).await;
-    records.with_context(|| format!("look up the {kind} record of {name}"))
+/// Returns the closest name with an SOA record, and the source that has it. The SOA record in a
+/// negative response is no help: after a CNAME, it belongs to the zone of the target.
+pub(super) async fn find_zone<'a>(sources: &[Source<'a>], name: &Name) -> Option<(Name, Source<'a>)> {
+    for source in sources {
+        let mut zone = name.clone();
+        while !zone.is_root() {
+            if source.query(&zone, RecordType::SOA).await.is_some_and(|found| !found.is_empty()) {
+                return Some((zone, *source));
+            }
+            zone = zone.base_name();
+        }
+    }
+    None
 }
 
-/// Succeeds if this name server has the value.
-pub(super) async fn confirm(resolver: &Resolver, server: &Name, txt: &Txt) -> anyhow::Result<()> {
-    let mut request = Message::query();
-    request.add_query(Query::query(txt.name.clone(), RecordType::TXT));
-    let (server, request) = (format!("{}:{DNS_PORT}", server.to_ascii()), request.to_vec()?);
-    let response = Message::from_vec(&exchange(resolver, &server, &request).await?)?;
-    let has_value = response.answers.iter().any(|record| match &record.data {
-        RData::TXT(found) => found.txt_data.concat() == txt.value.as_bytes(),
+/// Returns the name servers for a name as `HOST:PORT`, or `None` if they are unknown.
+pub(super) async fn find_name_servers(sources: &[Source<'_>], name: &Name) -> Option<Vec<String>> {
+    let (zone, source) = find_zone(sources, name).await?;
+    let mut servers = Vec::new();
+    for data in source.query(&zone, RecordType::NS).await?.into_iter().take(NAME_SERVERS_MAX) {
+        let RData::NS(server) = data else { continue };
+        // For the resolver, the same name may lead to a server with an internal copy of the zone.
+        let addresses = match source {
+            Source::Primary(_) => source.query(&server.0, RecordType::A).await.unwrap_or_default(),
+            Source::Resolver(_) => Vec::new(),
+        };
+        let address = addresses.first().and_then(RData::ip_addr);
+        let host = address.map_or_else(|| server.0.to_ascii(), |address| address.to_string());
+        servers.push(format!("{host}:{DNS_PORT}"));
+    }
+    (!servers.is_empty()).then_some(servers)
+}
+
+/// True if this name server has the TXT value.
+///
+/// # Errors
+/// If the server can't be reached, or does not answer for the zone.
+pub(super) async fn has_value(
+    resolver: &Resolver,
+    server: &str,
+    name: &Name,
+    value: &str,
+) -> anyhow::Result<bool> {
+    let response = exchange(resolver, server, &encode_query(name, RecordType::TXT)?).await?;
+    Ok(read_answers(&response)?.iter().any(|record| match &record.data {
+        RData::TXT(found) => found.txt_data.concat() == value.as_bytes(),
         _ => false,
-    });
-    ensure!(has_value, "{} lacks the value", txt.name);
-    Ok(())
+    }))
+}
+
+pub(super) fn encode_query(name: &Name, kind: RecordType) -> anyhow::Result<Vec<u8>> {
+    Ok(Message::query().add_query(Query::query(name.clone(), kind)).to_vec()?)
+}
+
+/// Returns the answers of a response.
+///
+/// # Errors
+/// If the response is a failure, or is not authoritative.
+pub(super) fn read_answers(response: &[u8]) -> anyhow::Result<Vec<Record>> {
+    let Message { metadata, answers, .. } = Message::from_vec(response)?;
+    let code = metadata.response_code;
+    let is_answer = matches!(code, ResponseCode::NoError | ResponseCode::NXDomain);
+    ensure!(is_answer, "the server answers {}", code_name(code.into()));
+    ensure!(metadata.authoritative, "the server does not have the zone");
+    Ok(answers)
 }
 
 /// Sends a message to `HOST:PORT` over TCP, and returns the response (RFC 1035, section 4.2.2).

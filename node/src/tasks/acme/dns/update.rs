@@ -11,7 +11,7 @@ use resolver::{
     proto::{
         op::{Header, Message, OpCode, Query},
         rr::{
-            DNSClass, RData, Record, RecordType,
+            DNSClass, Name, RData, Record, RecordType,
             rdata::{TSIG, TXT},
         },
         serialize::binary::{BinDecodable, BinDecoder},
@@ -19,8 +19,8 @@ use resolver::{
 };
 
 use super::{
-    Action,
-    lookup::{Txt, code_name, exchange},
+    Action, Txt,
+    lookup::{Source, code_name, encode_query, exchange, find_zone, read_answers},
 };
 
 /// The TTL of the records, in seconds. It is short, because the next attempt has other values.
@@ -43,16 +43,37 @@ pub(super) struct Updater {
 }
 
 impl Updater {
+    /// Returns the sources for lookups. The resolver knows the zones that this server lacks, such
+    /// as a zone with a CNAME that leads here.
+    pub(super) fn sources(&self) -> [Source<'_>; 2] {
+        [Source::Primary(self), Source::Resolver(&self.resolver)]
+    }
+
     pub(super) async fn send(&self, action: Action, txt: &Txt) -> anyhow::Result<()> {
-        let (request, mac) = self.key.sign(&encode_update(action, txt)?, clock::unix_s())?;
+        let found = find_zone(&self.sources(), &txt.name).await;
+        // Most zones have two labels. If this guess is wrong, the server's error names the zone.
+        let zone = found.map_or_else(|| txt.name.trim_to(2), |(zone, _)| zone);
+        let (request, mac) = self.key.sign(&encode_update(action, &zone, txt)?, clock::unix_s())?;
         let response = exchange(&self.resolver, &self.server, &request).await?;
         let checked = self.key.check_response(&response, &mac);
-        checked.with_context(|| format!("update the zone {} at {}", txt.zone, self.server))
+        checked.with_context(|| format!("update the zone {zone} at {}", self.server))
+    }
+
+    /// Returns the server's authoritative answers. The query is signed, because a server with
+    /// several views may select the view by the key. If the key is only for updates, an unsigned
+    /// query follows.
+    pub(super) async fn query(&self, name: &Name, kind: RecordType) -> anyhow::Result<Vec<Record>> {
+        let request = encode_query(name, kind)?;
+        let (signed, _) = self.key.sign(&request, clock::unix_s())?;
+        if let Ok(answers) = read_answers(&exchange(&self.resolver, &self.server, &signed).await?) {
+            return Ok(answers);
+        }
+        read_answers(&exchange(&self.resolver, &self.server, &request).await?)
     }
 }
 
 /// Returns an unsigned update that adds or deletes one value (RFC 2136, sections 2.5.1 and 2.5.4).
-fn encode_update(action: Action, txt: &Txt) -> anyhow::Result<Vec<u8>> {
+fn encode_update(action: Action, zone: &Name, txt: &Txt) -> anyhow::Result<Vec<u8>> {
     let mut record =
         Record::from_rdata(txt.name.clone(), TTL_S, RData::TXT(TXT::new(vec![txt.value.clone()])));
     if matches!(action, Action::Delete) {
@@ -60,7 +81,7 @@ fn encode_update(action: Action, txt: &Txt) -> anyhow::Result<Vec<u8>> {
     }
     let mut message = Message::query();
     message.metadata.op_code = OpCode::Update;
-    message.add_query(Query::query(txt.zone.clone(), RecordType::SOA)).add_authority(record);
+    message.add_query(Query::query(zone.clone(), RecordType::SOA)).add_authority(record);
     Ok(message.to_vec()?)
 }
 

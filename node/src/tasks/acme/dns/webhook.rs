@@ -6,7 +6,7 @@ use gateway::outside::{HttpClient, RequestOptions};
 use http::{HeaderValue, Request, header};
 use serde_json::json;
 
-use super::{Action, lookup::Txt};
+use super::{Action, Txt};
 use crate::tasks::acme::relay::REQUEST_TIMEOUT;
 
 const OPTIONS: RequestOptions<'static> =
@@ -68,8 +68,7 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let proxy = HttpProxy::parse(&format!("http://{address}"));
         let client = HttpClient::new(Connector { proxy, ..Connector::default() });
-        let txt =
-            Txt { name: Name::root(), value: String::new(), zone: Name::root(), name_servers: Vec::new() };
+        let txt = Txt { name: Name::root(), value: String::new() };
         for (origin, start, reason) in [
             ("https://dns.invalid".to_owned(), "CONNECT dns.invalid:443 ", "answers CONNECT with 403"),
             (format!("http://{address}"), "POST /hush/present ", "at 127.0.0.1 answers 403"),

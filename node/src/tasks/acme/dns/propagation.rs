@@ -1,0 +1,82 @@
+//! Decides how long an order waits for its TXT records to reach the name servers.
+//!
+//! A name server that lacks a record may belong to a slow provider, or have an internal copy of the
+//! zone that never gets the record. The node can't tell them apart. So each wait ends with the
+//! authority's check, and the wait doubles with each attempt.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+const FIRST_WAIT: Wait = Wait { unknown: Duration::from_secs(120), lacking: Duration::from_secs(600) };
+const WAIT_MAX: Duration = Duration::from_secs(1_800);
+/// The time between two queries to a name server grows from the first of these to the second.
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
+const INTERVAL_MAX: Duration = Duration::from_secs(10);
+
+/// The timeouts of one attempt.
+#[derive(Clone, Copy)]
+pub(super) struct Wait {
+    /// For a name server that is unknown, or does not answer for the zone.
+    pub(super) unknown: Duration,
+    /// For a name server that answers without the value. This is the longer timeout.
+    pub(super) lacking: Duration,
+}
+
+impl Wait {
+    pub(super) fn after_attempts(attempts: usize) -> Self {
+        let grow = |first: Duration| (first * (1_u32 << attempts.min(8))).min(WAIT_MAX);
+        Self { unknown: grow(FIRST_WAIT.unknown), lacking: grow(FIRST_WAIT.lacking) }
+    }
+
+    /// Asks a name server at least once. Returns `false` if the timeout since `start` ends first.
+    pub(super) async fn poll<F>(self, start: Instant, has_value: impl Fn() -> F) -> bool
+    where
+        F: Future<Output = anyhow::Result<bool>>,
+    {
+        let mut timeout = self.unknown;
+        loop {
+            match has_value().await {
+                Ok(true) => return true,
+                Ok(false) => timeout = self.lacking,
+                Err(error) => tracing::debug!(error = format!("{error:#}"), "waiting for a name server"),
+            }
+            if start.elapsed() >= timeout {
+                return false;
+            }
+            sleep((start.elapsed() / 10).clamp(INTERVAL_MIN, INTERVAL_MAX)).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use super::*;
+
+    /// True if the attempt sees a record that appears after these minutes.
+    async fn is_confirmed(attempts: usize, minutes: u64, answers_before: bool) -> bool {
+        let start = Instant::now();
+        let has_value = || {
+            let is_there = start.elapsed().as_secs() >= minutes * 60;
+            ready(if is_there || answers_before { Ok(is_there) } else { Err(anyhow::anyhow!("refused")) })
+        };
+        Wait::after_attempts(attempts).poll(start, has_value).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_name_server_that_lacks_the_value_gets_more_time_than_a_silent_one() {
+        assert!(is_confirmed(0, 9, true).await);
+        assert!(is_confirmed(0, 1, false).await);
+        assert!(!is_confirmed(0, 3, false).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn later_attempts_wait_longer_but_each_wait_ends() {
+        assert!(!is_confirmed(0, 15, true).await);
+        assert!(is_confirmed(1, 15, true).await);
+        assert!(is_confirmed(3, 15, false).await);
+        assert!(!is_confirmed(usize::MAX, 31, true).await);
+    }
+}
