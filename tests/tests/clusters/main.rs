@@ -50,6 +50,7 @@ mod panics;
 mod partitions;
 mod peers;
 mod plans;
+mod publish;
 mod quotas;
 mod rate_limits;
 mod releases;
