@@ -87,15 +87,16 @@ model::declare_settings! {
         /// days of other nodes take at most half of it. `0` stores none
         pub(crate) traffic_disk: u64 = setting(Traffic, values::traffic_disk(), "512MiB"),
         /// Existing directory into which the node writes
-        /// [encrypted backups](../recipes/backups.md#back-up-every-night). Without it, the node
+        /// [encrypted backups](../recipes/backups.md#scheduled-backups). Without it, the node
         /// writes none
         pub(crate) backup_dir: Option<PathBuf> = optional(Backups, path("DIR")),
         /// Public keys (`age1…`) whose private keys open the backups, at most 32. Required with
         /// `backup_dir`. A list: repeat the flag, or use commas
         pub(crate) backup_encrypt_to: Vec<PublicKey> = list(Backups, values::public_key()),
-        /// Time between two backups, at least 1s
-        pub(crate) backup_every: Duration = setting(Backups, duration(), "24h"),
-        /// How many of its own backups the node keeps, 1 to 1,000,000
+        /// Minimum time between two backups, at least 1s. Without changes, the node writes one a day
+        pub(crate) backup_every: Duration = setting(Backups, duration(), "1h"),
+        /// The node keeps this many of its newest backups, and also the last backup of this many
+        /// days. 1 to 1,000,000
         pub(crate) backup_keep: usize = setting(Backups, number_in(1..=1_000_000), "14"),
         /// What to log: `info`, or `info,raft=debug`. Lines with the target `audit` say who changed
         /// what. The library `h2` logs only if it is named [default: `info`, with `openraft` at

@@ -1,6 +1,7 @@
 //! The files of this node in `backup_dir`. Each access blocks, on a network mount possibly forever.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, File},
     io::{self, BufReader, Write},
     os::fd::AsRawFd,
@@ -10,7 +11,7 @@ use std::{
 use anyhow::{Context, anyhow};
 use backup_keys::PublicKey;
 use jiff::Timestamp;
-use model::NodeId;
+use model::{NodeId, cluster::Cluster};
 use raft::RestoreSource;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags};
 use tempfile::NamedTempFile;
@@ -18,18 +19,20 @@ use tempfile::NamedTempFile;
 use super::{Content, PART_BYTES};
 use crate::traffic::backup::Days;
 
-/// The name of a draft is `.NODE-`, this many random characters, and [`DRAFT_SUFFIX`].
+/// The name of a draft is `.OWNER-`, this many random characters, and [`DRAFT_SUFFIX`].
 const DRAFT_RANDOM_BYTES: usize = 8;
 const DRAFT_SUFFIX: &str = ".partial";
+const DAY_S: i64 = 86_400;
 
 /// A directory with backups, which other nodes and programs may use too.
 #[derive(Clone)]
 pub(super) struct Folder {
     path: PathBuf,
-    /// The start of the names of this node's new files.
-    prefix: String,
-    /// The prefix with the node's id. These files stay its own when its name becomes unique.
-    id_prefix: String,
+    /// The name of the node, which is the start of the names of its backups.
+    node_name: String,
+    /// `CLUSTER-ID-JOINED`, which is the end of these names. A new cluster reuses names and node ids.
+    /// Two restores of one backup also have the same cluster id and epoch, but not the same time.
+    owner: String,
 }
 
 /// A file that is not checked yet. Only its owner can read it. Dropping a draft deletes it.
@@ -67,29 +70,29 @@ impl Draft {
 }
 
 impl Folder {
-    /// Does not access the directory. If an older member has the same name, the files begin with
-    /// `NAME#ID`, because both nodes may use this directory.
-    pub(super) fn new(path: &Path, node_name: &str, id: NodeId, is_name_taken: bool) -> Self {
-        let name = node_name.replace('/', "_");
-        let id_prefix = format!("{name}#{id}-");
-        let prefix = if is_name_taken { id_prefix.clone() } else { format!("{name}-") };
-        Self { path: path.to_owned(), prefix, id_prefix }
+    /// Returns `None` if `cluster` lacks the member `id`. Does not access the directory.
+    pub(super) fn new(path: &Path, cluster: &Cluster, id: NodeId, node_name: &str) -> Option<Self> {
+        let cluster_id = &cluster.founding.as_ref()?.cluster_id;
+        let owner = format!("{cluster_id:.8}-{id}-{:x}", cluster.nodes.get(&id)?.joined_at_ms);
+        Some(Self { path: path.to_owned(), node_name: node_name.replace('/', "_"), owner })
     }
 
-    /// Returns the rest of a name that begins like this node's files.
-    fn strip_prefix<'a>(&self, name: &'a str) -> Option<&'a str> {
-        name.strip_prefix(self.prefix.as_str()).or_else(|| name.strip_prefix(self.id_prefix.as_str()))
+    fn file_name(&self, time: Timestamp) -> String {
+        format!("{}-{}-{}.age", self.node_name, time.strftime("%Y%m%dT%H%M%SZ"), self.owner)
     }
 
     /// Returns the time in the name of a backup, or `None` if the file is not a backup of this node.
     fn parse_name(&self, name: &str) -> Option<Timestamp> {
-        let rest = self.strip_prefix(name)?;
-        let time: Timestamp = rest.strip_suffix(".age")?.parse().ok()?;
-        (file_name("", time) == rest).then_some(time)
+        let (time, _) = name.strip_prefix(self.node_name.as_str())?.strip_prefix('-')?.split_once('-')?;
+        time.parse::<Timestamp>().ok().filter(|time| self.file_name(*time) == name)
+    }
+
+    fn draft_prefix(&self) -> String {
+        format!(".{}-", self.owner)
     }
 
     fn is_draft(&self, name: &str) -> bool {
-        let rest = name.strip_prefix('.').and_then(|name| self.strip_prefix(name));
+        let rest = name.strip_prefix(self.draft_prefix().as_str());
         rest.and_then(|rest| rest.strip_suffix(DRAFT_SUFFIX))
             .is_some_and(|random| random.len() == DRAFT_RANDOM_BYTES)
     }
@@ -111,9 +114,17 @@ impl Folder {
         Ok(backups)
     }
 
-    /// Deletes this node's backups up to `now`, except for the newest `keep`.
+    /// Deletes this node's backups up to `now`, except for the newest `keep`, and the last backup of
+    /// each of the newest `keep` days (UTC). So a busy day does not displace the days before it.
     pub(super) fn prune(&self, now: Timestamp, keep: usize) -> anyhow::Result<()> {
-        self.scan(now)?.into_iter().rev().skip(keep).try_for_each(|(_, name)| self.delete(&name))
+        let mut days = BTreeSet::new();
+        for (newer, (time, name)) in self.scan(now)?.into_iter().rev().enumerate() {
+            let is_daily = days.len() < keep && days.insert(time.as_second() / DAY_S);
+            if newer >= keep && !is_daily {
+                self.delete(&name)?;
+            }
+        }
+        Ok(())
     }
 
     fn delete(&self, name: &str) -> anyhow::Result<()> {
@@ -132,7 +143,7 @@ impl Folder {
     }
 
     fn create_hidden_draft(&self) -> io::Result<Draft> {
-        let prefix = format!(".{}", self.prefix);
+        let prefix = self.draft_prefix();
         let mut builder = tempfile::Builder::new();
         builder.prefix(&prefix).rand_bytes(DRAFT_RANDOM_BYTES).suffix(DRAFT_SUFFIX);
         builder.tempfile_in(&self.path).map(Draft::Hidden)
@@ -143,17 +154,13 @@ impl Folder {
         let (encryptor, throwaway) = backup_keys::encryptor_with_throwaway_key(keys)?;
         let draft = self.create_draft().context("create a file")?;
         encrypt(content, encryptor, draft.file()).context("write the file")?;
-        let name = file_name(&self.prefix, time);
+        let name = self.file_name(time);
         let written = File::open(draft.path()).context("open the written file")?;
         check(Path::new(&name), written, &*throwaway).context("check the written file")?;
         draft.publish(&self.path.join(&name)).with_context(|| format!("create {name}"))?;
         tracing::info!(file = %name, revision = %content.state.revision, "wrote a backup");
         Ok(())
     }
-}
-
-fn file_name(prefix: &str, time: Timestamp) -> String {
-    format!("{prefix}{}.age", time.strftime("%Y%m%dT%H%M%SZ"))
 }
 
 fn encrypt(content: &Content, encryptor: age::Encryptor, file: &File) -> io::Result<()> {
@@ -192,20 +199,28 @@ mod tests {
         names
     }
 
+    fn folder(path: &Path) -> Folder {
+        Folder { path: path.to_owned(), node_name: "gw".to_owned(), owner: "ea9d01c2-2-f1".to_owned() }
+    }
+
     #[test]
     fn only_the_oldest_own_backups_and_own_drafts_are_deleted() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::new(dir.path(), "gw", NodeId(2), false);
+        let folder = folder(dir.path());
         let kept = [
-            ".gw-1-abcdefgh.partial",
-            "gw#3-20261201T030000Z.age",
-            "gw-1-20261201T030000Z.age",
-            "gw-2026-12-01T03:00:00Z.age",
-            "gw-20261226T030000Z.age",
-            "gw-20261227T030000Z.age",
-            "gw-20991227T030000Z.age",
+            ".0badcafe-2-f1-abcdefgh.partial",
+            ".gw-abcdefgh.partial",
+            "gw#2-20261201T030000Z.age",
+            "gw-1-20261201T030000Z-ea9d01c2-2-f1.age",
+            "gw-20261201T030000Z-0badcafe-2-f1.age",
+            "gw-20261201T030000Z-ea9d01c2-2-f2.age",
+            "gw-20261201T030000Z-ea9d01c2-3-f1.age",
+            "gw-20261201T030000Z.age",
+            "gw-20261226T030000Z-ea9d01c2-2-f1.age",
+            "gw-20261227T030000Z-ea9d01c2-2-f1.age",
+            "gw-20991227T030000Z-ea9d01c2-2-f1.age",
         ];
-        let deleted = [".gw-abcdefgh.partial", "gw#2-20261224T030000Z.age", "gw-20261225T030000Z.age"];
+        let deleted = [".ea9d01c2-2-f1-abcdefgh.partial", "gw-20261225T030000Z-ea9d01c2-2-f1.age"];
         for name in kept.into_iter().chain(deleted) {
             fs::write(dir.path().join(name), "").unwrap();
         }
@@ -216,10 +231,21 @@ mod tests {
     }
 
     #[test]
+    fn a_busy_day_does_not_displace_the_days_before_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let (folder, time) = (folder(dir.path()), |hour: i64| Timestamp::from_second(hour * 3_600).unwrap());
+        for hour in 0..100 {
+            fs::write(dir.path().join(folder.file_name(time(hour))), "").unwrap();
+            folder.prune(time(hour), 3).unwrap();
+        }
+        assert_eq!(names(dir.path()), [71, 95, 97, 98, 99].map(|hour| folder.file_name(time(hour))));
+    }
+
+    #[test]
     fn a_draft_is_private_and_stays_only_if_it_is_published() {
         for create in [Folder::create_draft, Folder::create_hidden_draft] {
             let dir = tempfile::tempdir().unwrap();
-            let (folder, target) = (Folder::new(dir.path(), "gw", NodeId(2), false), dir.path().join("done"));
+            let (folder, target) = (folder(dir.path()), dir.path().join("done"));
             drop(create(&folder).unwrap());
             let draft = create(&folder).unwrap();
             assert!(names(dir.path()).iter().all(|name| folder.is_draft(name)));

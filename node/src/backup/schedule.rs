@@ -1,5 +1,5 @@
-//! Writes a backup whenever the newest one in `backup_dir` is older than `backup_every`. The names
-//! of the files are the only state, so a restart neither skips a backup nor adds one.
+//! Writes a backup if the newest one in `backup_dir` is older than `backup_every`, and the state has
+//! changed. The names of the files have their times, so a restart skips no backup.
 
 use std::{path::Path, pin::pin, sync::Arc, time::Duration};
 
@@ -7,6 +7,7 @@ use anyhow::Context;
 use base::clock;
 use gateway::Registry;
 use jiff::Timestamp;
+use model::{Config, Kind, cluster::Cluster};
 use parking_lot::Mutex;
 use prometheus::IntGauge;
 
@@ -19,6 +20,8 @@ use crate::{
 
 /// The maximum time between two looks at the directory, also after a failure.
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// Without changes, a backup is due after this time, for the traffic statistics and the quotas.
+const UNCHANGED_INTERVAL: Duration = Duration::from_secs(86_400);
 /// How often a node without the state of a cluster checks whether it has it now.
 const MEMBER_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node waits for a leader before it backs up the state with which it has started.
@@ -76,6 +79,10 @@ impl BackupStatus {
     }
 }
 
+/// The time of a backup, and the state in it. The revision is not enough: admin tokens and the
+/// cluster's keys change without one.
+type Written = (i64, Arc<Config>, Arc<Cluster>);
+
 /// The handles that the task needs.
 pub(crate) struct Scheduler<'a> {
     pub(crate) settings: &'a Settings,
@@ -89,8 +96,9 @@ impl Scheduler<'_> {
     pub(crate) async fn run(&self) {
         let Some(path) = &self.settings.backup_dir else { return };
         self.catch_up().await;
+        let mut written = None;
         loop {
-            let result = self.back_up_if_due(path).await;
+            let result = self.back_up_if_due(path, &mut written).await;
             self.status.set_failure(result.as_ref().err().map(|error| format!("{error:#}")));
             tokio::time::sleep(result.unwrap_or(self.settings.backup_every).min(INTERVAL_MAX)).await;
         }
@@ -106,8 +114,8 @@ impl Scheduler<'_> {
         let _ = Box::pin(self.member.consensus.read_barrier(CATCH_UP_TIMEOUT)).await;
     }
 
-    /// Returns the time until the next backup is due.
-    async fn back_up_if_due(&self, path: &Path) -> anyhow::Result<Duration> {
+    /// Returns the time until the next backup may be due. `written` is the last backup of this process.
+    async fn back_up_if_due(&self, path: &Path, written: &mut Option<Written>) -> anyhow::Result<Duration> {
         let (every, keep) = (self.settings.backup_every, self.settings.backup_keep);
         let now = Timestamp::from_second(i64::try_from(clock::unix_s())?)?;
         let Some(folder) = self.folder(path) else { return Ok(MEMBER_INTERVAL) };
@@ -115,27 +123,35 @@ impl Scheduler<'_> {
         let backups = self.status.run_blocking(SCAN_TIMEOUT, move || scanned.scan(now)).await?;
         let mut newest_s = backups.last().map_or(0, |(time, _)| time.as_second());
         self.status.last_success.set(newest_s);
-        let is_due = backups.is_empty() || time_left(newest_s, every, clock::unix_time()).is_zero();
+        let config = self.member.consensus.config().borrow().clone();
+        let cluster = self.member.consensus.cluster().borrow().clone();
+        // After a disaster, the newest file must not be from a new cluster that has formed by itself.
+        let is_empty = Kind::ALL.into_iter().all(|kind| config.count(kind) == 0);
+        let is_unchanged = *written == Some((newest_s, config.clone(), cluster.clone()));
+        let interval = if is_unchanged { every.max(UNCHANGED_INTERVAL) } else { every };
+        let is_due =
+            !is_empty && (backups.is_empty() || time_left(newest_s, interval, clock::unix_time()).is_zero());
         if is_due {
             let Some(content) = self.collect().await? else { return Ok(MEMBER_INTERVAL) };
             let (folder, keys) = (folder.clone(), self.settings.backup_encrypt_to.clone());
             self.status.run_blocking(WRITE_TIMEOUT, move || folder.write(&content, &keys, now)).await?;
             newest_s = now.as_second();
+            *written = Some((newest_s, config, cluster));
             self.status.last_success.set(newest_s);
         }
         // The last attempt may have failed after it had written its file.
         if is_due || self.status.failure().is_some() {
             self.status.run_blocking(SCAN_TIMEOUT, move || folder.prune(now, keep)).await?;
         }
-        Ok(time_left(newest_s, every, clock::unix_time()))
+        let left = time_left(newest_s, every, clock::unix_time());
+        Ok(if left.is_zero() && !is_due { every } else { left })
     }
 
     /// Returns `None` if the node must write no backups.
     fn folder(&self, path: &Path) -> Option<Folder> {
         let cluster = self.member.consensus.cluster().borrow().clone();
-        let (me, name) = (self.member.identity.node_id, &self.settings.name);
-        let is_name_taken = cluster.nodes.iter().any(|(id, node)| *id < me && node.name == *name);
-        self.may_back_up().then(|| Folder::new(path, name, me, is_name_taken))
+        Folder::new(path, &cluster, self.member.identity.node_id, &self.settings.name)
+            .filter(|_| self.may_back_up())
     }
 
     /// False if the node has not received the state of a cluster yet, or was removed.

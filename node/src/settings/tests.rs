@@ -222,7 +222,7 @@ fn errors_of_proxy_settings_have_no_password_and_name_the_new_setting() {
 fn backups_need_a_directory_and_a_public_key() {
     let key = "--backup-encrypt-to age1mwmc8p0w3yvskgzsgz84y6drwnm7tm94v5x8j6zqacwafmcms5sq2m2twa";
     let settings = flags(&format!("--backup-dir b {key}")).check().unwrap();
-    assert_eq!((settings.backup_every.as_secs(), settings.backup_keep), (86_400, 14));
+    assert_eq!((settings.backup_every.as_secs(), settings.backup_keep), (3_600, 14));
     assert_errors(flags(key), &["only works with backup_dir"]);
     assert_errors(
         flags("--backup-dir b --backup-every 999ms --backup-keep 0"),

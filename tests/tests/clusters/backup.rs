@@ -7,9 +7,10 @@ use std::{
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     process::{Command, Output},
+    sync::atomic::{AtomicU32, Ordering},
 };
 
-use phalanx_tests::{Cluster, Node, gwnode, until};
+use phalanx_tests::{Cluster, Node, until};
 use serde_json::{Value, json};
 
 /// Two key pairs of `age-keygen`.
@@ -187,10 +188,27 @@ fn list_backups(folder: &Path, prefix: &str) -> Vec<PathBuf> {
     files
 }
 
-/// Waits until two more backups have displaced the newest. The second has begun after this call.
-fn wait_for_two_backups(folder: &Path, prefix: &str) {
-    let newest = until("there is a backup", || list_backups(folder, prefix).pop());
-    until("the backup is deleted", || (!newest.exists()).then_some(()));
+/// Changes the config until two more backups have been written. The second has begun after this call.
+fn wait_for_two_backups(cluster: &Cluster, folder: &Path, prefix: &str) {
+    static ROUTES: AtomicU32 = AtomicU32::new(0);
+    for _ in 0..2 {
+        let newest = until("there is a backup", || list_backups(folder, prefix).pop());
+        let name = format!("r{}", ROUTES.fetch_add(1, Ordering::Relaxed));
+        until("the route is added", || {
+            (cluster.admin(0).put_route(&name, "10s").status == 200).then_some(())
+        });
+        until("there is a newer backup", || {
+            list_backups(folder, prefix).pop().filter(|file| *file != newest)
+        });
+    }
+}
+
+/// Waits for a backup whose description by `gwnode restore --check` contains `text`.
+fn wait_for_backup_with(node: &Node, folder: &Path, key: &Path, text: &str) {
+    until(&format!("a backup has {text}"), || {
+        let newest = list_backups(folder, "").pop()?;
+        check(node, &newest, &["--identity", key.to_str().unwrap()]).1.contains(text).then_some(())
+    });
 }
 
 #[test]
@@ -208,32 +226,50 @@ fn the_last_node_writes_backups_that_restore_the_cluster() {
     };
     until("the missing folder is reported", || has_failed(&cluster).filter(|failed| *failed));
 
-    fs::create_dir(&folder).unwrap();
-    until("there is a backup", || list_backups(&folder, "").pop());
     assert_eq!(cluster.admin(0).put_route("orders", "10s").status, 200);
     until("the first node has the route", || cluster.admin(0).has_route("orders").then_some(()));
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
+    fs::create_dir(&folder).unwrap();
     until("the problem is gone", || has_failed(&cluster).filter(|failed| !*failed));
-    wait_for_two_backups(&folder, "");
+    let newest = &until("there is a backup", || list_backups(&folder, "").pop());
     cluster.nodes[0].kill();
 
-    let files = list_backups(&folder, "");
-    assert!(matches!(files.len(), 2 | 3), "{files:?}");
-    let newest = files.last().unwrap();
     assert_eq!(fs::metadata(newest).unwrap().permissions().mode() & 0o777, 0o600);
     let restored = Cluster::restored_with(newest, &["--identity", key.to_str().unwrap()]);
     until("the restored node is the leader", || restored.admin(0).is_ready().then_some(()));
     assert!(restored.admin(0).has_route("orders"));
 }
 
-/// The nodes have the same name and the same folder. The backups of one node show that the other
+#[test]
+fn a_change_without_a_revision_is_backed_up_and_a_new_cluster_keeps_the_old_backups() {
+    let (mut old, dir) = (Cluster::form(1), tempfile::tempdir().unwrap());
+    let (folder, key) = (dir.path(), dir.path().join("key"));
+    fs::write(&key, KEYS[0].1).unwrap();
+    assert_eq!(old.admin(0).put_route("orders", "10s").status, 200);
+    schedule(&mut old.nodes[0], folder, "1s");
+    until("the node is ready again", || old.admin(0).is_ready().then_some(()));
+    wait_for_backup_with(&old.nodes[0], folder, &key, " 1 admin tokens");
+    old.admin(0).must("POST", "/v1/tokens", &json!({"label": "ci", "role": "admin"}));
+    wait_for_backup_with(&old.nodes[0], folder, &key, " 2 admin tokens");
+    old.nodes[0].kill();
+    let before = list_backups(folder, "");
+
+    let mut new = Cluster::form(1);
+    schedule(&mut new.nodes[0], folder, "1s");
+    until("the new node is ready", || new.admin(0).is_ready().then_some(()));
+    assert_eq!(list_backups(folder, ""), before, "an empty cluster writes no backup");
+    (0..2).for_each(|_| wait_for_two_backups(&new, folder, ""));
+    assert!(before.iter().all(|file| file.exists()));
+}
+
+/// The nodes share a folder. The backups of one node show that the other
 /// has had the time to write one.
 #[test]
 fn neither_a_restart_nor_a_removed_node_adds_a_backup() {
-    let environment = BTreeMap::from([("PHALANX_NAME".to_owned(), "gw".to_owned())]);
-    let (mut cluster, dir) = (Cluster::form_of(gwnode(), environment, 2), tempfile::tempdir().unwrap());
-    let (folder, first, second) = (dir.path(), "gw-", format!("gw#{}-", cluster.admin(1).id()));
+    let (mut cluster, dir) = (Cluster::form_named(2, BTreeMap::new(), None), tempfile::tempdir().unwrap());
+    let (folder, first, second) = (dir.path(), "node1-", "node2-");
+    assert_eq!(cluster.admin(0).put_route("orders", "10s").status, 200);
     schedule(&mut cluster.nodes[1], folder, "1s");
     schedule(&mut cluster.nodes[0], folder, "24h");
     let only = until("the first node has a backup", || list_backups(folder, first).pop());
@@ -247,7 +283,7 @@ fn neither_a_restart_nor_a_removed_node_adds_a_backup() {
         (time != "0").then_some(())
     });
     // With the long interval, a backup would take longer than two of the other node.
-    (0..2).for_each(|_| wait_for_two_backups(folder, &second));
+    (0..2).for_each(|_| wait_for_two_backups(&cluster, folder, second));
     assert_eq!(list_backups(folder, first), [only]);
 
     schedule(&mut cluster.nodes[0], folder, "1s");
@@ -257,10 +293,10 @@ fn neither_a_restart_nor_a_removed_node_adds_a_backup() {
     });
     let newest_time = |prefix: &str| {
         let file = until("there is a backup", || list_backups(folder, prefix).pop());
-        file.to_str().unwrap().rsplit('-').next().unwrap().to_owned()
+        file.to_str().unwrap().rsplit('-').nth(3).unwrap().to_owned()
     };
-    wait_for_two_backups(folder, first);
+    wait_for_two_backups(&cluster, folder, first);
     let after_removal = newest_time(first);
-    wait_for_two_backups(folder, first);
-    assert!(newest_time(&second) <= after_removal);
+    wait_for_two_backups(&cluster, folder, first);
+    assert!(newest_time(second) <= after_removal);
 }
