@@ -78,6 +78,23 @@ impl Storage {
         Err(Error::damaged(log, "the whole folder", "it is missing, but this node is a member of a cluster"))
     }
 
+    /// Deletes the storage in `dir` if it exists and has never had a log entry. Returns whether it did.
+    ///
+    /// # Errors
+    /// The same as for [`Storage::open`].
+    pub fn delete_if_unused(dir: &Path) -> Result<bool, Error> {
+        if !dir.join("log").is_dir() || Self::salvage(dir)?.applied.is_some() {
+            return Ok(false);
+        }
+        let paths = ["store", "store-boot", "snapshots", "high-water", "log"].map(|name| dir.join(name));
+        for path in paths.iter().filter(|path| path.exists()) {
+            let removed =
+                if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) };
+            removed.map_err(|error| Error::io(path, &error))?;
+        }
+        Ok(true)
+    }
+
     /// Opens the storage in this directory, or creates it. Only one process may use it at a
     /// time.
     ///

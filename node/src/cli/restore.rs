@@ -11,7 +11,8 @@ use std::{
 
 use anyhow::{Context, bail};
 use gateway::Catalog;
-use raft::RestoreSource;
+use jiff::Timestamp;
+use raft::{RestoreSource, Storage};
 
 pub(crate) use self::decryption::Key;
 use crate::{
@@ -49,28 +50,11 @@ pub(crate) async fn run(
     };
     // Erase the error type, so that a corrupt source is not mistaken for corrupt local data.
     let remains = remains.map_err(|error| anyhow::anyhow!("nothing was restored: {error}"))?;
-    let (cluster, revision) = (remains.cluster(), remains.revision());
-    let founding = cluster.founding.as_ref().context("this node was never part of a cluster")?;
-    let _ = writeln!(
-        io::stdout(),
-        "{} is sound: cluster {}, epoch {}, revision {revision}, {} objects, {} members, {} admin tokens",
-        from.display(),
-        founding.cluster_id.escape_default(),
-        founding.epoch,
-        remains.objects(),
-        cluster.nodes.len(),
-        cluster.admin_tokens.len(),
-    );
-    if let Some(days) = &days {
-        let _ = writeln!(io::stdout(), "Days of traffic statistics: {}", days.count());
-    }
-    let _ = writeln!(io::stdout(), "It contains these secrets:");
-    for secrets in remains.secrets(&catalog, NAMES_MAX) {
-        let _ = writeln!(io::stdout(), "  {secrets}");
-    }
+    describe(&from, &remains, days.as_ref(), &catalog)?;
+    let cluster = remains.cluster();
     let Some(settings) = settings else { return Ok(()) };
     let (data, voting) = (settings.data.clone(), settings.voting());
-    let (_lock, _) = (lock(&data)?, must_be_empty(&data)?);
+    let (_lock, _) = (lock(&data)?, must_be_unused(&data)?);
     let advertise = settings
         .advertise
         .context("the address at which other nodes reach this one is missing: --advertise HOST:PORT")?;
@@ -102,6 +86,8 @@ pub(crate) async fn run(
          3. Delete the admin tokens that were revoked since the backup: gwctl --socket {socket} token list\n\
          4. Rotate the old secrets, which are valid again: gwctl --socket {socket} cluster rotate-secrets\n\
          5. Let the other nodes join with empty data directories: gwctl --socket {socket} cluster token create --uses 16\n\n\
+         Settings are not restored. Give each node its settings again, above all backup_dir and backup_encrypt_to: \
+         without them, it writes no backups.\n\n\
          All changes and traffic statistics since the backup are lost. API keys and admin tokens that were revoked since then are valid again: \
          revoke them once more.",
         data.display(),
@@ -109,6 +95,39 @@ pub(crate) async fn run(
         identity.epoch,
         data.display(),
     );
+    Ok(())
+}
+
+/// Prints the contents of the source `from`.
+fn describe(
+    from: &Path,
+    remains: &RestoreSource,
+    days: Option<&Days>,
+    catalog: &Catalog,
+) -> anyhow::Result<()> {
+    let (cluster, revision) = (remains.cluster(), remains.revision());
+    let founding = cluster.founding.as_ref().context("this node was never part of a cluster")?;
+    let _ = writeln!(
+        io::stdout(),
+        "{} is sound: cluster {}, epoch {}, revision {revision}, {} objects, {} members, {} admin tokens",
+        from.display(),
+        founding.cluster_id.escape_default(),
+        founding.epoch,
+        remains.objects(),
+        cluster.nodes.len(),
+        cluster.admin_tokens.len(),
+    );
+    let changed_ms = remains.last_change_ms().and_then(|ms| i64::try_from(ms).ok());
+    if let Some(time) = changed_ms.and_then(|ms| Timestamp::from_millisecond(ms).ok()) {
+        let _ = writeln!(io::stdout(), "Time of its last change: {time:.0}");
+    }
+    if let Some(days) = days {
+        let _ = writeln!(io::stdout(), "Days of traffic statistics: {}", days.count());
+    }
+    let _ = writeln!(io::stdout(), "It contains these secrets:");
+    for secrets in remains.secrets(catalog, NAMES_MAX) {
+        let _ = writeln!(io::stdout(), "  {secrets}");
+    }
     Ok(())
 }
 
@@ -126,13 +145,19 @@ fn lock_member(folder: &Path) -> anyhow::Result<File> {
     }
 }
 
-fn must_be_empty(data: &Path) -> anyhow::Result<()> {
+/// Accepts an empty directory, or the directory of a node that has run without a cluster, as after the
+/// installation of a package. Deletes the empty storage of such a node.
+fn must_be_unused(data: &Path) -> anyhow::Result<()> {
+    let has_cluster = ["identity.json", "forming.json"].iter().any(|name| data.join(name).exists());
+    if !has_cluster && Storage::delete_if_unused(data).is_ok_and(|is_deleted| is_deleted) {
+        return Ok(());
+    }
     let what = || format!("read the data directory {}", data.display());
     for entry in std::fs::read_dir(data).with_context(what)? {
         let name = entry.with_context(what)?.file_name();
-        if name != "lock" {
+        if name != "lock" && name != "lost+found" {
             bail!(
-                "{} is not empty (it contains {}): restore into an empty data directory",
+                "{} is not empty (it contains {}): move the directory away, or choose an empty one",
                 data.display(),
                 name.to_string_lossy()
             );

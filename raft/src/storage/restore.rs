@@ -87,6 +87,11 @@ impl RestoreSource {
         self.state.config.revision
     }
 
+    /// The time of the newest record of the audit log, in milliseconds since the Unix epoch.
+    pub fn last_change_ms(&self) -> Option<u64> {
+        self.state.history.events().next().map(|event| event.at_ms)
+    }
+
     /// The number of objects in the config.
     pub fn objects(&self) -> usize {
         model::Kind::ALL.into_iter().map(|kind| self.state.config.count(kind)).sum()

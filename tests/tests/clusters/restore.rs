@@ -120,6 +120,24 @@ fn a_cluster_without_a_majority_is_restored_from_one_member() {
 }
 
 #[test]
+fn a_node_that_has_run_without_a_cluster_accepts_a_restore() {
+    let (cluster, dir) = (Cluster::form(1), tempfile::tempdir().unwrap());
+    assert_eq!(cluster.admin(0).put_route("a", "10s").status, 200);
+    let file = dir.path().join("backup");
+    backup(&cluster, 0, &file);
+    let mut node = Node::new(&cluster.nodes[0].program, dir.path().join("data"), None);
+    node.start();
+    node.stop();
+    let restored = node.restore(&file);
+    assert!(restored.status.success(), "{restored:?}");
+    let text = String::from_utf8_lossy(&restored.stdout);
+    assert!(text.contains("Time of its last change: 2") && text.contains("backup_dir"), "{text}");
+    node.start();
+    until("the restored node is the leader", || node.admin.is_ready().then_some(()));
+    assert!(node.admin.has_route("a"));
+}
+
+#[test]
 fn invalid_backups_and_folders_in_use_are_rejected_without_changes() {
     let (cluster, dir) = (Cluster::form(1), tempfile::tempdir().unwrap());
     assert_eq!(cluster.admin(0).put_route("a", "10s").status, 200);
