@@ -11,7 +11,7 @@ use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use base::clock;
 use futures::future::join_all;
-use gateway::{Gateway, WEBHOOK_TIMEOUT, Webhook};
+use gateway::{Gateway, WEBHOOK_TIMEOUT, Webhook, WebhookFailure};
 use model::{Name, NodeId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -43,8 +43,10 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const STORE_INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for another node to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The number of other nodes that repeat a failed request.
+/// The number of other nodes that repeat a request without a response.
 const RELAYS_MAX: usize = 2;
+/// The maximum delay that a receiver's `Retry-After` can cause.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(900);
 /// The maximum age of a revert that is reported.
 const REVERT_AGE_MAX_MS: u64 = 3_600_000;
 
@@ -95,7 +97,7 @@ struct Relay {
 
 impl Question for Relay {
     const NAME: &'static str = "notify";
-    type Answer = Result<(), String>;
+    type Answer = Result<(), WebhookFailure>;
 }
 
 /// Adds the responders for the questions in this file.
@@ -121,7 +123,7 @@ async fn merge_ledger(
     Ok(ledger.clone())
 }
 
-async fn relay(node: Arc<Node>, question: Relay) -> Result<Result<(), String>, String> {
+async fn relay(node: Arc<Node>, question: Relay) -> Result<Result<(), WebhookFailure>, String> {
     Ok(post(&node, &question).await)
 }
 
@@ -242,7 +244,8 @@ async fn observe(node: &Node, member: &Member) -> Observation {
     Observation { problems: report.problems, answered: report.nodes, members, reverts, now_ms }
 }
 
-/// Sends a body, and tells all nodes if it has arrived. Returns the name of the sink.
+/// Sends a body, and tells all nodes if it has arrived. Returns the name of the sink when the
+/// receiver may get the next request.
 async fn deliver(
     notifier: Arc<Notifier>,
     node: Arc<Node>,
@@ -252,6 +255,8 @@ async fn deliver(
     records: Vec<Record>,
 ) -> Name {
     let outcome = post_or_relay(&node, &member, &Relay { sink: webhook.name.clone(), body }).await;
+    let backoff = outcome.as_ref().err().and_then(|failure| failure.retry_after).unwrap_or_default();
+    let outcome = outcome.map_err(|failure| failure.reason);
     if let Err(reason) = &outcome {
         tracing::warn!(sink = %webhook.name, %reason, "notifications were not delivered, and are sent again");
     } else {
@@ -259,6 +264,7 @@ async fn deliver(
         notifier.share(&member).await;
     }
     notifier.doctor.webhooks.record(&webhook.name, outcome);
+    tokio::time::sleep(backoff.min(RETRY_AFTER_MAX)).await;
     webhook.name
 }
 
@@ -272,25 +278,35 @@ pub(crate) async fn send_test(node: &Node, member: &Member, webhook: &Webhook) -
         &member.identity.cluster_id,
         &[&Notification::test(&webhook.name)],
     );
-    Box::pin(post_or_relay(node, member, &Relay { sink: webhook.name.clone(), body })).await
+    Box::pin(post_or_relay(node, member, &Relay { sink: webhook.name.clone(), body }))
+        .await
+        .map_err(|failure| failure.reason)
 }
 
-async fn post(node: &Node, request: &Relay) -> Result<(), String> {
+async fn post(node: &Node, request: &Relay) -> Result<(), WebhookFailure> {
     let posting =
-        node.with_gateway(|gateway| gateway.post_to_webhook(request.sink.clone(), request.body.clone()))?;
-    posting.await
+        node.with_gateway(|gateway| gateway.post_to_webhook(request.sink.clone(), request.body.clone()));
+    posting.map_err(WebhookFailure::unanswered)?.await
 }
 
-/// Makes the request from this node, and then from others until one succeeds. Fails with this node's reason.
-async fn post_or_relay(node: &Node, member: &Member, request: &Relay) -> Result<(), String> {
-    let Err(reason) = post(node, request).await else { return Ok(()) };
+/// Makes the request from this node, and then from others until one gets a response.
+async fn post_or_relay(node: &Node, member: &Member, request: &Relay) -> Result<(), WebhookFailure> {
+    let own = match post(node, request).await {
+        Err(failure) if failure.retry_after.is_none() => failure,
+        answered => return answered,
+    };
     let mut relays = member::others(&member.consensus.cluster().borrow(), member.identity.node_id);
     relays.sort_by_cached_key(|id| !is_heard(member, *id));
     for id in relays.into_iter().take(RELAYS_MAX) {
         let asking = Box::pin(member.ask_one(id, request, WEBHOOK_TIMEOUT + ANSWER_TIMEOUT));
-        if matches!(member.draining.run_until_cancelled(asking).await, Some(Ok(Ok(())))) {
-            return Ok(());
+        match member.draining.run_until_cancelled(asking).await {
+            Some(Ok(Ok(()))) => return Ok(()),
+            Some(Ok(Err(failure))) if failure.retry_after.is_some() => {
+                let reason = format!("{}; from node {}, {}", own.reason, member.name_of(id), failure.reason);
+                return Err(WebhookFailure { reason, ..failure });
+            }
+            _ => {}
         }
     }
-    Err(reason)
+    Err(own)
 }

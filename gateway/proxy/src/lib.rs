@@ -53,5 +53,5 @@ pub use upstream::{
 
 pub use gateway::{Gateway, Installed, trial};
 pub use plan::{Plan, check::check, sinks::Webhook};
-pub use proxy::sinks::webhook::WEBHOOK_TIMEOUT;
+pub use proxy::sinks::webhook::{WEBHOOK_TIMEOUT, WebhookFailure};
 pub use settings::{AuditLog, AuditPositions, Handovers, Options, Settings};

@@ -10,7 +10,7 @@ use std::{
 use phalanx_tests::{Cluster, dns::Dns, gwnode, node::free_port, until};
 use serde_json::{Value, json};
 
-/// Accepts notifications at `/alerts`, and answers other paths with 404.
+/// Accepts notifications at `/alerts`, records but refuses them at `/busy`, and answers other paths with 404.
 struct Receiver {
     address: SocketAddr,
     notifications: Arc<Mutex<Vec<Value>>>,
@@ -48,10 +48,11 @@ fn respond(mut stream: &TcpStream, notifications: &Mutex<Vec<Value>>) -> io::Res
     };
     let mut body = vec![0; length.parse().unwrap()];
     reader.read_exact(&mut body)?;
-    let status = if head.starts_with("POST /alerts ") {
+    let is_busy = head.starts_with("POST /busy ");
+    let status = if is_busy || head.starts_with("POST /alerts ") {
         let body: Value = serde_json::from_slice(&body)?;
         notifications.lock().unwrap().extend(body["notifications"].as_array().unwrap().iter().cloned());
-        "200 OK"
+        if is_busy { "429 Too Many Requests\r\nretry-after: 600" } else { "200 OK" }
     } else {
         "404 Not Found"
     };
@@ -116,6 +117,30 @@ fn each_problem_arrives_once_while_the_leader_and_the_quorum_are_lost() {
         cluster.nodes[index].start();
     }
     receiver.wait_for(&key, "resolved");
+}
+
+#[test]
+fn a_receiver_that_asks_for_a_pause_gets_one_request() {
+    let (cluster, busy, other) = (Cluster::form(2), Receiver::start(), Receiver::start());
+    for (name, receiver) in [("busy", &busy), ("alerts", &other)] {
+        let targets = json!([{"address": receiver.address.to_string()}]);
+        put(&cluster, &format!("upstreams/{name}"), json!({"targets": targets}));
+        let sink = json!({"type": "webhook", "upstream": name, "path": format!("/{name}")});
+        put(&cluster, &format!("sinks/{name}"), sink);
+    }
+    let revert = |name: &str| {
+        let change =
+            cluster.admin(0).must("PUT", &format!("/v1/consumers/{name}?confirm_within=1s"), &json!({}));
+        let key = format!("Reverted/{}", change["revision"]);
+        other.wait_for(&key, "found");
+        key
+    };
+    revert("ana");
+    let first =
+        until("the busy receiver gets a request", || busy.notifications.lock().unwrap().first().cloned());
+    // The other receiver shows that another round has passed.
+    let second = revert("bob");
+    assert_eq!((busy.count(first["key"].as_str().unwrap(), "found"), busy.count(&second, "found")), (1, 0));
 }
 
 #[test]

@@ -16,7 +16,10 @@ use model::{
 use tokio::{sync::oneshot, task::JoinHandle};
 
 use super::Gateway;
-use crate::{plan::sinks::Webhook, proxy::sinks::webhook::Post};
+use crate::{
+    plan::sinks::Webhook,
+    proxy::sinks::webhook::{Post, WebhookFailure},
+};
 
 impl Gateway {
     /// Begins the tap with this id, or keeps it alive. A tap expires 10 seconds after the last call of this
@@ -85,16 +88,16 @@ impl Gateway {
     /// Sends a JSON body to a webhook of the served config.
     ///
     /// # Errors
-    /// The reason, if the receiver has not answered with 2xx. The reason never contains the path.
+    /// Fails if the receiver has not answered with 2xx.
     pub fn post_to_webhook(
         &self,
         sink: Name,
         body: String,
-    ) -> impl Future<Output = Result<(), String>> + use<> {
+    ) -> impl Future<Output = Result<(), WebhookFailure>> + use<> {
         let (outcome, receiver) = oneshot::channel();
         // If the sink thread has ended, the receiver reports that.
         let _ = self.server.posts.send(Post { sink, body, outcome });
-        async move { receiver.await.unwrap_or_else(|_| Err("the node is stopping".to_owned())) }
+        async move { receiver.await.unwrap_or_else(|_| Err(WebhookFailure::unanswered("the node is stopping"))) }
     }
 
     /// Opens the file of the access log again, after it was renamed. If that fails, the old file stays in
