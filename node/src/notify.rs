@@ -185,7 +185,12 @@ impl Sender {
             self.notifier.doctor.webhooks.retain(|_| false);
             return;
         }
-        let (observation, ()) = tokio::join!(observe(&self.node, member), self.notifier.share(member));
+        let (mut observation, ()) = tokio::join!(observe(&self.node, member), self.notifier.share(member));
+        for webhook in webhooks {
+            observation
+                .problems
+                .retain(|problem| !message::is_about_receiver(problem, &webhook.spec.upstream));
+        }
         // A finished delivery is in the ledger, so this must happen before the ledger is read.
         while let Some(Ok(sink)) = self.deliveries.try_join_next() {
             self.busy.remove(&sink);
@@ -198,7 +203,12 @@ impl Sender {
             if self.busy.insert(webhook.name.clone()) {
                 let notifications: Vec<&Notification> =
                     records.iter().map(|record| &record.notification).collect();
-                let body = message::body(webhook.spec.format, &member.identity.cluster_id, &notifications);
+                let body = message::body(
+                    webhook.spec.format,
+                    &member.identity.cluster_id,
+                    &self.node.settings.name,
+                    &notifications,
+                );
                 let (notifier, node, member) = (self.notifier.clone(), self.node.clone(), member.clone());
                 self.deliveries.spawn(Box::pin(deliver(
                     notifier,
@@ -276,6 +286,7 @@ pub(crate) async fn send_test(node: &Node, member: &Member, webhook: &Webhook) -
     let body = message::body(
         webhook.spec.format,
         &member.identity.cluster_id,
+        &node.settings.name,
         &[&Notification::test(&webhook.name)],
     );
     Box::pin(post_or_relay(node, member, &Relay { sink: webhook.name.clone(), body }))

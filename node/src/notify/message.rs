@@ -2,7 +2,7 @@
 
 use model::{
     Name,
-    api::FoundProblem,
+    api::{FoundProblem, ProblemKind, Severity},
     event::{Event, Tool},
     sink::{REVERTED, WebhookFormat},
 };
@@ -27,10 +27,26 @@ pub(super) struct Notification {
     pub(super) key: String,
     pub(super) state: State,
     pub(super) problem: String,
+    /// Stored notifications of earlier builds lack it.
+    #[serde(default = "warning")]
+    severity: Severity,
     pub(super) subject: String,
     what: String,
     clients: String,
     next: String,
+}
+
+fn warning() -> Severity {
+    Severity::Warning
+}
+
+/// True for failing targets of an upstream that harm no route, if a webhook uses that upstream.
+/// `SinkBehind` reports a webhook that no node can reach.
+pub(super) fn is_about_receiver(problem: &FoundProblem, upstream: &Name) -> bool {
+    problem.problem == ProblemKind::TargetsOut
+        && problem.subject == upstream.as_str()
+        && problem.routes.is_empty()
+        && problem.severity == Severity::Warning
 }
 
 impl Notification {
@@ -39,6 +55,7 @@ impl Notification {
             key,
             state: State::Found,
             problem: problem.problem.as_str().to_owned(),
+            severity: problem.severity,
             subject: problem.subject.clone(),
             what: problem.what.clone(),
             clients: problem.clients.clone(),
@@ -60,6 +77,7 @@ impl Notification {
             key: format!("{REVERTED}/{revision}"),
             state: State::Found,
             problem: REVERTED.to_owned(),
+            severity: Severity::Warning,
             subject: revision.to_string(),
             what: action.message.clone(),
             clients: "are served as before the change".to_owned(),
@@ -72,6 +90,7 @@ impl Notification {
             key: "test".to_owned(),
             state: State::Test,
             problem: "Test".to_owned(),
+            severity: Severity::Warning,
             subject: sink.to_string(),
             what: format!("this is a test of sink {sink}"),
             clients: "not affected".to_owned(),
@@ -86,18 +105,23 @@ impl Notification {
 
     fn line(&self) -> String {
         let Self { problem, what, clients, next, .. } = self;
+        let severity = if self.severity == Severity::Critical { "Critical" } else { "Warning" };
         let line = match self.state {
             State::Resolved => format!("Resolved: {problem}: {what}."),
-            State::Found | State::Test => format!("{problem}: {what}. Clients: {clients}. Next: {next}"),
+            State::Found | State::Test => {
+                format!("{severity}: {problem}: {what}. Clients: {clients}. Next: {next}")
+            }
         };
         line.replace(char::is_control, " ")
     }
 }
 
-/// Returns the JSON body of a request with these notifications.
+/// Returns the JSON body of a request with these notifications. `sender` is the name of this node.
+/// A cluster has no name, so the names of its nodes help people to recognize it.
 pub(super) fn body(
     format: Option<WebhookFormat>,
     cluster_id: &str,
+    sender: &str,
     notifications: &[&Notification],
 ) -> String {
     let lines: Vec<String> = notifications.iter().take(LINES_MAX).map(|one| one.line()).collect();
@@ -105,6 +129,7 @@ pub(super) fn body(
         0 => lines.join("\n"),
         more => format!("{} (and {more} more notifications)", lines.join("\n")),
     };
+    let text = format!("Cluster {cluster_id:.8}, from node {sender}:\n{text}");
     let body = if format == Some(WebhookFormat::Slack) {
         json!({"text": text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")})
     } else {
@@ -115,21 +140,32 @@ pub(super) fn body(
 
 #[cfg(test)]
 mod tests {
-    use model::{Revision, api::ProblemKind, event::Action};
+    use model::{Revision, event::Action};
     use serde_json::Value;
 
     use super::*;
 
     #[test]
-    fn the_text_has_20_lines_and_is_escaped_for_slack() {
+    fn the_text_names_the_cluster_has_20_notifications_and_is_escaped_for_slack() {
         let problem = FoundProblem::new(ProblemKind::TargetsOut, "a", "<!here>\n&", "none", "wait");
-        let one = Notification::found("TargetsOut/a".to_owned(), &problem);
+        let one = Notification::found("TargetsOut/a".to_owned(), &problem.critical());
         let parse = |text: String| serde_json::from_str::<Value>(&text).unwrap();
-        let slack = parse(body(Some(WebhookFormat::Slack), "c", &[&one]));
-        assert_eq!(slack, json!({"text": "TargetsOut: &lt;!here&gt; &amp;. Clients: none. Next: wait"}));
-        let many = parse(body(None, "c", &[&one; 21]));
-        assert_eq!(many["text"].as_str().unwrap().lines().count(), 20);
+        let slack = parse(body(Some(WebhookFormat::Slack), "0123456789", "gw", &[&one]));
+        assert_eq!(
+            slack,
+            json!({"text": "Cluster 01234567, from node gw:\nCritical: TargetsOut: &lt;!here&gt; &amp;. Clients: none. Next: wait"})
+        );
+        let many = parse(body(None, "c", "gw", &[&one; 21]));
+        assert_eq!(many["text"].as_str().unwrap().lines().count(), 21);
         assert_eq!(many["notifications"][20]["state"], "found");
+    }
+
+    #[test]
+    fn the_upstream_of_a_webhook_is_reported_only_if_routes_use_it() {
+        let [slack, orders] = ["slack", "orders"].map(|name| Name::new(name).unwrap());
+        let problem = FoundProblem::new(ProblemKind::TargetsOut, "slack", "", "", "");
+        assert!(is_about_receiver(&problem, &slack) && !is_about_receiver(&problem, &orders));
+        assert!(!is_about_receiver(&FoundProblem { routes: vec![orders], ..problem }, &slack));
     }
 
     #[test]
