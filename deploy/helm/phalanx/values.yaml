@@ -17,6 +17,9 @@ service:
   # Local keeps the addresses of clients.
   externalTrafficPolicy: Local
 
+# More TCP ports that the Service and the NetworkPolicy open to everyone: the listeners in settings.tcp.
+extraPorts: []
+
 # Lets everyone reach the proxy ports, but only the nodes reach the peer and admin ports. It has no
 # effect unless the network plugin of your cluster enforces NetworkPolicies.
 networkPolicy:
@@ -26,8 +29,6 @@ networkPolicy:
   adminFrom: []
   #  - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}
   #    podSelector: {matchLabels: {app.kubernetes.io/name: prometheus}}
-  # More TCP ports that everyone can reach, such as the listeners in settings.tcp.
-  extraPorts: []
 
 # The config and the traffic statistics.
 storage:

@@ -19,7 +19,7 @@ storage: {class: fast}
 existingSecret: mine
 networkPolicy:
   adminFrom: [{ipBlock: {cidr: 10.9.0.0/16}}]
-  extraPorts: [5432]
+extraPorts: [5432]
 settings:
   trusted_proxies: [10.0.0.0/8, 192.168.0.0/16]
   rate_limit_keys: 1000000
@@ -30,7 +30,7 @@ settings:
 ";
 
 /// How often each string must occur when the chart is rendered with [`VALUES`].
-const EXPECTED: [(usize, &str); 11] = [
+const EXPECTED: [(usize, &str); 12] = [
     (1, r#"PHALANX_TRUSTED_PROXIES, value: "10.0.0.0/8,192.168.0.0/16""#),
     (1, r#"PHALANX_RATE_LIMIT_KEYS, value: "1000000""#),
     (1, r#"PHALANX_HTTP2_PLAIN, value: "on""#),
@@ -41,6 +41,7 @@ const EXPECTED: [(usize, &str); 11] = [
     (0, "kind: Secret"),
     (1, "cidr: 10.9.0.0/16"),
     (1, "{port: 5432, protocol: TCP}"),
+    (1, "port: 5432, targetPort: 5432"),
     (2, "{port: 9000, protocol: TCP}"),
 ];
 
@@ -67,8 +68,10 @@ pub(crate) fn check_chart(sh: &Shell) -> Result<()> {
         let found = changed.matches(text).count();
         ensure!(found == expected, "the rendered chart has `{text}` {found} times instead of {expected}");
     }
-    let short_secret = render().args(["--set", "joinSecret=short"]).ignore_status().output()?;
-    ensure!(!short_secret.status.success(), "the chart accepts a short join secret");
+    for wrong in ["joinSecret=short", "replicaCount=5", "service.port=80", "extraPorts={9000}"] {
+        let rendered = render().args(["--set", wrong]).ignore_status().output()?;
+        ensure!(!rendered.status.success(), "the chart accepts {wrong}");
+    }
     Ok(())
 }
 

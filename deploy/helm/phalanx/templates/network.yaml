@@ -14,7 +14,7 @@ spec:
     - ports:
         - {port: 8080, protocol: TCP}
         - {port: 8443, protocol: TCP}
-        {{- range .Values.networkPolicy.extraPorts }}
+        {{- range .Values.extraPorts }}
         - {port: {{ int . }}, protocol: TCP}
         {{- end }}
     # The other nodes. gwctl in a pod can also call their admin ports.

@@ -16,6 +16,9 @@ spec:
   ports:
     - {name: http, port: {{ .Values.service.http }}, targetPort: http}
     - {name: https, port: {{ .Values.service.https }}, targetPort: https}
+    {{- range .Values.extraPorts }}
+    - {name: tcp-{{ int . }}, port: {{ int . }}, targetPort: {{ int . }}, protocol: TCP}
+    {{- end }}
 ---
 # The names with which nodes find each other, also before they are ready.
 apiVersion: v1
