@@ -54,10 +54,10 @@ pub(crate) async fn run(
     let cluster = remains.cluster();
     let Some(settings) = settings else { return Ok(()) };
     let (data, voting) = (settings.data.clone(), settings.voting());
-    let (_lock, _) = (lock(&data)?, must_be_unused(&data)?);
     let advertise = settings
         .advertise
         .context("the address at which other nodes reach this one is missing: --advertise HOST:PORT")?;
+    let (_lock, _) = (lock(&data)?, must_be_unused(&data)?);
     // Stores this address, which is used until the address in the settings changes.
     address::choose(&data, None, Some(&advertise), None);
     let info = NodeInfo { name: settings.name, advertise, admin: settings.admin_advertise, voting };
