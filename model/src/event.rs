@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Kind, Name, Revision,
+    api::Verb,
     cluster::{ClusterChange, Role},
     orders::OrderChange,
     rollout::GuardReport,
@@ -80,19 +81,22 @@ pub struct Subject {
     pub kind: String,
     /// The name or id.
     pub name: String,
+    /// What a change of the config has done to the object. Missing for other actions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verb: Option<Verb>,
 }
 
 impl Subject {
     /// Returns the name of an object of the config.
     pub fn object(kind: Kind, name: &Name) -> Self {
-        Self { kind: kind.singular().to_owned(), name: name.to_string() }
+        Self { kind: kind.singular().to_owned(), name: name.to_string(), verb: None }
     }
 }
 
 impl ClusterChange {
     /// Returns the names of the objects that this change concerns, for the audit log.
     pub fn subjects(&self) -> Vec<Subject> {
-        let one = |kind: &str, name: String| vec![Subject { kind: kind.to_owned(), name }];
+        let one = |kind: &str, name: String| vec![Subject { kind: kind.to_owned(), name, verb: None }];
         match self {
             Self::Form { node_id, .. } | Self::Update { node_id, .. } | Self::Remove { node_id } => {
                 one("node", node_id.to_string())
@@ -117,7 +121,7 @@ impl ClusterChange {
                         Some(consumer) => format!("consumer {consumer}"),
                         None => format!("{:016x}", used.key),
                     };
-                    Subject { kind: kind.to_owned(), name: format!("{} ({by})", used.policy) }
+                    Subject { kind: kind.to_owned(), name: format!("{} ({by})", used.policy), verb: None }
                 });
                 subjects.collect()
             }
@@ -200,7 +204,7 @@ mod tests {
             at_ms: 1,
             author: "cluster".into(),
             action,
-            objects: vec![Subject { kind: "route".into(), name: "orders".into() }],
+            objects: vec![Subject { kind: "route".into(), name: "orders".into(), verb: Some(Verb::Create) }],
             objects_total: 1,
             revision: Some(Revision(8)),
         };

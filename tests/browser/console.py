@@ -32,6 +32,7 @@ PAGES = [
     ("?page=config&kind=rule_set", "Rule sets", "gwctl rule-set set"),
     ("?page=cluster", "Cluster", "Add a node"),
     ("?page=history", "History", MARKUP),
+    ("?page=object&kind=group&name=partners", "partners", "create upstream shop"),
     ("?page=history&kind=audit", "History", "POST /v1/"),
     ("?page=history&kind=refused", "History", "token invalid"),
     ("?page=revision&revision=1", "Revision 1", MARKUP),

@@ -100,7 +100,7 @@ mod tests {
             at_ms: 0,
             author: "ana".into(),
             action: action.clone(),
-            objects: vec![Subject { kind: "admin_token".into(), name: "ci".into() }],
+            objects: vec![Subject { kind: "admin_token".into(), name: "ci".into(), verb: None }],
             objects_total: 1,
             revision: None,
         };

@@ -8,7 +8,7 @@ use model::{
     Kind, Name, Revision,
     api::{
         ChangeReport, DiffReport, EventFilter, GetChange, GetDiff, HistoryReport, ListChanges,
-        UnconfirmedChange,
+        UnconfirmedChange, Verb,
     },
     duration,
     event::{Event, OBJECTS_MAX},
@@ -154,23 +154,27 @@ pub(crate) fn format_time(at_ms: u64, now_ms: u64) -> String {
     if now_ms.saturating_sub(at_ms) < 3_600_000 { age(at_ms, now_ms) } else { time(at_ms / 1_000) }
 }
 
-/// Describes the objects of an event, for example `3 routes, upstream orders`.
+/// Describes the objects of an event, for example `create 3 routes, update upstream orders`.
 pub(crate) fn objects(event: &Event) -> String {
     if event.objects_total > OBJECTS_MAX {
         return format!("{} objects", event.objects_total);
     }
-    let mut kinds: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    let mut kinds: BTreeMap<(Option<Verb>, &str), Vec<&str>> = BTreeMap::new();
     for object in &event.objects {
-        kinds.entry(&object.kind).or_default().push(&object.name);
+        kinds.entry((object.verb, object.kind.as_str())).or_default().push(&object.name);
     }
-    let kinds = kinds.into_iter().map(|(kind, names)| {
+    let kinds = kinds.into_iter().map(|((verb, kind), names)| {
         let plural = Kind::ALL.into_iter().find(|known| known.singular() == kind).map(Kind::plural);
         let word = match names.len() {
             1 => kind,
             _ => plural.unwrap_or(kind),
         };
         let word = word.replace('_', "-");
-        if let [name] = names[..] { format!("{word} {name}") } else { format!("{} {word}", names.len()) }
+        let verb = verb.map(|verb| format!("{verb} ")).unwrap_or_default();
+        match names[..] {
+            [name] => format!("{verb}{word} {name}"),
+            _ => format!("{verb}{} {word}", names.len()),
+        }
     });
     kinds.collect::<Vec<_>>().join(", ")
 }
@@ -247,7 +251,7 @@ mod tests {
     fn event(revision: u64, objects: &[(&str, &str)], message: &str) -> Event {
         let objects: Vec<Subject> = objects
             .iter()
-            .map(|(kind, name)| Subject { kind: (*kind).to_owned(), name: (*name).to_owned() })
+            .map(|(kind, name)| Subject { kind: (*kind).to_owned(), name: (*name).to_owned(), verb: None })
             .collect();
         Event {
             number: revision,
@@ -307,6 +311,16 @@ REVISION  TIME    BY   CHANGED  GUARD     MESSAGE
         assert!(format_time(1_798_120_800_000, u64::MAX).contains(':'));
         let range = Range { since: None, by: None, limit: 2 };
         assert!(range.limit_note(1).is_empty() && range.limit_note(2).contains("--limit"));
+    }
+
+    #[test]
+    fn objects_are_grouped_by_what_happened_to_them() {
+        let mut change = event(1, &[("group", "trial"), ("route", "a"), ("route", "b"), ("route", "c")], "");
+        let verbs = [Verb::Delete, Verb::Create, Verb::Update, Verb::Create];
+        for (object, verb) in change.objects.iter_mut().zip(verbs) {
+            object.verb = Some(verb);
+        }
+        assert_eq!(objects(&change), "create 2 routes, update route b, delete group trial");
     }
 
     #[test]

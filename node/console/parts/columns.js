@@ -121,7 +121,10 @@ export function objectsOf({ objects = [], objects_total }) {
   const more = objects_total - first.length;
   return [
     joined(
-      first.map(({ kind, name }) => [h("span", { class: "quiet" }, kind.replace("_", " ")), ` ${name}`]),
+      first.map(({ verb, kind, name }) => [
+        h("span", { class: "quiet" }, verb && `${verb} `, kind.replace("_", " ")),
+        ` ${name}`,
+      ]),
     ),
     more > 0 && ` and ${plural(more, "other")}`,
   ];
@@ -148,7 +151,7 @@ export const EVENT = [
   {
     name: "Changed",
     field: "changed",
-    value: (event) => event.objects?.map(({ kind, name }) => `${kind} ${name}`).join(" "),
+    value: (event) => event.objects?.map(({ verb = "", kind, name }) => `${verb} ${kind} ${name}`).join(" "),
     cell: objectsOf,
   },
 ];

@@ -87,7 +87,7 @@ export function configAndHistory(item, history) {
       label: "History",
       rows: history.items,
       key: (event) => event.number,
-      columns: item.kind === "route" ? EVENT : EVENT.slice(0, 4),
+      columns: EVENT,
       empty: "The last change is older than the history.",
     }),
     card("Config", h("pre", { class: "inside" }, yaml(item.spec).join("\n"))),

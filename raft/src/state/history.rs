@@ -14,6 +14,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use imbl::OrdMap;
 use model::{
     Config, Kind, Name, Op, Revision,
+    api::Verb,
     config::StoredObject,
     event::{Action, Event, OBJECTS_MAX, Subject},
 };
@@ -135,8 +136,15 @@ impl History {
                 changed.insert((kind, name), old);
             }
         }
-        let objects: Vec<Subject> =
-            changed.keys().take(OBJECTS_MAX).map(|(kind, name)| Subject::object(*kind, name)).collect();
+        let objects = changed.iter().take(OBJECTS_MAX).map(|((kind, name), old)| {
+            let verb = match (old, after.get(*kind, name)) {
+                (None, _) => Verb::Create,
+                (_, None) => Verb::Delete,
+                _ => Verb::Update,
+            };
+            Subject { verb: Some(verb), ..Subject::object(*kind, name) }
+        });
+        let objects: Vec<Subject> = objects.collect();
         let objects_total = changed.len();
         changed.retain(|(kind, _), _| kind.is_in_documents());
         // Skip internal changes, such as the deletion of expired keys.

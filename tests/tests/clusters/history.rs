@@ -41,7 +41,7 @@ fn a_change_can_be_found_and_undone_with_gwctl() {
 
     let history = gwctl.must("history --since 1d --upstream orders");
     let lines: Vec<&str> = history.lines().collect();
-    assert!(lines[1].contains("upstream orders") && lines[1].ends_with("new-target"), "{history}");
+    assert!(lines[1].contains("update upstream orders") && lines[1].ends_with("new-target"), "{history}");
     assert!(lines.iter().all(|line| line.chars().count() <= 100 && !line.contains("acme")), "{history}");
     let event = &gwctl.json("history")["items"][1];
     assert_eq!((&event["tool"], &event["role"]), (&json!("gwctl"), &json!("admin")), "{event}");

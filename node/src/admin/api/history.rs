@@ -359,7 +359,7 @@ mod tests {
 
     #[test]
     fn a_conflict_names_the_author_and_the_object() {
-        let object = |name: &str| Subject { kind: "tcp_route".into(), name: name.into() };
+        let object = |name: &str| Subject { kind: "tcp_route".into(), name: name.into(), verb: None };
         let mut event = Event {
             number: 1,
             at_ms: 0,

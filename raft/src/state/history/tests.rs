@@ -151,11 +151,22 @@ fn a_diff_lists_only_objects_that_differ() {
 }
 
 #[test]
+fn an_event_says_what_happened_to_each_object() {
+    let mut log = Log::default();
+    log.change(vec![put(Kind::Upstream, "a", 1), put(Kind::Upstream, "b", 1)]);
+    let revision = log.change(vec![delete("a"), put(Kind::Upstream, "b", 2), put(Kind::Upstream, "c", 1)]);
+    let objects = &log.history.event_of(revision).unwrap().objects;
+    let verbs: Vec<Verb> = objects.iter().filter_map(|object| object.verb).collect();
+    assert_eq!(verbs, [Verb::Delete, Verb::Update, Verb::Create]);
+}
+
+#[test]
 fn only_objects_in_documents_have_old_versions() {
     let mut log = Log::default();
     log.change(vec![put(Kind::Upstream, "a", 1)]);
     let issued = log.change(vec![put(Kind::Key, "k1", 1)]);
-    assert_eq!(log.history.event_of(issued).unwrap().objects, [Subject::object(Kind::Key, &name("k1"))]);
+    let key = Subject { verb: Some(Verb::Create), ..Subject::object(Kind::Key, &name("k1")) };
+    assert_eq!(log.history.event_of(issued).unwrap().objects, [key]);
     assert!(log.past().rollback(Revision(1)).unwrap().is_empty());
     assert!(reason(log.past().revert(issued)).contains("can't be undone"));
     assert!(log.config.keys.get("k1").is_some());

@@ -138,7 +138,7 @@ mod tests {
             at_ms: 1,
             author: "ana".into(),
             action: Action::of_cluster("POST /v1/apply", "ü".repeat(512)),
-            objects: vec![Subject { kind: "route".into(), name: "r".repeat(253) }; 100],
+            objects: vec![Subject { kind: "route".into(), name: "r".repeat(253), verb: None }; 100],
             objects_total: 100,
             revision: None,
         };
