@@ -79,7 +79,7 @@ struct ObjectName {
     /// Only changes of this policy.
     #[arg(long, value_name = "NAME")]
     policy: Option<Name>,
-    /// Only changes of this consumer.
+    /// Only changes of this consumer and of its groups.
     #[arg(long, value_name = "NAME")]
     consumer: Option<Name>,
     /// Only changes of this group.

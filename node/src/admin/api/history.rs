@@ -96,6 +96,15 @@ fn object(query: &ListChanges) -> Option<(Kind, &Name)> {
     names.into_iter().find_map(|(kind, name)| Some((kind, name.as_ref()?)))
 }
 
+/// Returns the objects whose changes concern an object: the object itself, the objects that a route
+/// uses, and the groups of a consumer.
+pub(super) fn find_related(node: &Node, config: &Config, kind: Kind, name: &Name) -> Vec<(Kind, Name)> {
+    match kind {
+        Kind::Route | Kind::Consumer => Dependencies::new(config, &node.catalog).used_by(kind, name),
+        _ => vec![(kind, name.clone())],
+    }
+}
+
 /// True if the history has the diff of a revision, and the revision has changed any of `objects`.
 /// Without `objects`, any change counts.
 pub(super) fn is_listed(past: &Past, revision: Revision, objects: Option<&[(Kind, Name)]>) -> bool {
@@ -115,10 +124,7 @@ async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<HistoryReport>
     {
         return Err(Refusal::unknown_object(&past.config, kind, name));
     }
-    let objects = object.map(|(kind, name)| match kind {
-        Kind::Route => Dependencies::new(&past.config, &node.catalog).objects_of(name.as_str()),
-        _ => vec![(kind, name.clone())],
-    });
+    let objects = object.map(|(kind, name)| find_related(&node, &past.config, kind, name));
     let is_wanted = |event: &Event| {
         event.revision.is_some_and(|revision| is_listed(&past, revision, objects.as_deref()))
             && filter.has(event.at_ms, &event.author)

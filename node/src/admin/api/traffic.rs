@@ -13,7 +13,7 @@ use std::{
 
 use base::clock;
 use model::{
-    Config, Dependencies, Kind, Name, NodeId, Revision,
+    Config, Kind, Name, NodeId, Revision,
     api::{
         BusiestConsumer, CompareTraffic, ComparedRoute, ComparedSide, FormerNode, GetTraffic,
         GetTrafficSeries, ListUnusedRoutes, Quantiles, TrafficComparison, TrafficPeriod, TrafficPoint,
@@ -358,8 +358,9 @@ async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<Traffic
         })
     };
     let (past, mut installs) = (member.consensus.past(), add_up(&answers, 0).totals().installs.clone());
-    let objects =
-        routes.first().map(|route| Dependencies::new(&past.config, &node.catalog).objects_of(route));
+    let filters = [(Kind::Route, route), (Kind::Consumer, consumer), (Kind::Upstream, upstream)];
+    let object = filters.into_iter().find_map(|(kind, name)| Some((kind, Name::new(name.as_deref()?).ok()?)));
+    let objects = object.map(|(kind, name)| history::find_related(&node, &past.config, kind, &name));
     installs.retain(|revision, at_s| {
         is_timely_install(&past, *revision, *at_s)
             && history::is_listed(&past, Revision(*revision), objects.as_deref())
