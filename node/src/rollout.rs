@@ -139,7 +139,7 @@ fn is_over(began: Instant, duration: Duration, from_s: u64, now_s: u64) -> bool 
 }
 
 /// Returns the reason for a symptom, and its name in sentences.
-fn describe(symptom: Symptom) -> (Reason, &'static str) {
+pub(crate) fn describe(symptom: Symptom) -> (Reason, &'static str) {
     match symptom {
         Symptom::Errors => (Reason::Errors, "errors"),
         Symptom::ClientErrors => (Reason::ClientErrors, "client errors"),

@@ -153,9 +153,9 @@ def finds_the_consumer_with_errors_and_reverts(ana, key):
 
 def sees_the_problems_of_the_nodes(ana):
     """The list is made up, because real problems take minutes to begin and to end."""
-    texts = {"clients": "they get 401", "next": "revert", "nodes": [], "since_ms": 1}
+    texts = {"clients": "they get 401", "next": "gwctl next", "nodes": [], "since_ms": 1}
     ongoing = {"problem": "ErrorsUp", "severity": "critical", "what": "orders fails", "revision": 1, **texts,
-               "routes": ["orders", "a", "b", "c", "d"], "impact": {"usual": 0, "share": 0.89, "peak": 1}}
+               "routes": ["orders", "a", "b", "c", "d"], "impact": {"symptom": "errors", "usual": 0, "share": 0.89, "peak": 1}}
     expiring = {"problem": "CertificateEnds", "severity": "warning", "subject": "www", "what": "www expires", **texts}
     waiting = {"problem": "CanaryWaits", "severity": "warning", "subject": "pay", "what": "pay waits", **texts}
     problems, accepted = [ongoing, expiring, waiting, {**ongoing, "ended_ms": 2}], []
@@ -172,7 +172,16 @@ def sees_the_problems_of_the_nodes(ana):
     ana.open("?page=route&name=orders", "orders")
     expect(items).to_contain_text([re.compile(r"89.0\s% .* and 2 other routes"), "recovered at"])
     ana.open("?", "Overview")
-    expect(items).to_contain_text([MARKUP, "www expires", "pay waits", "recovered at"])
+    expect(items.locator(".what")).to_contain_text(
+        ["More errors on 5 routes", "Certificate www needs renewal", "The canary of pay does not advance", "recovered at"])
+    expect(items.first).to_contain_text(MARKUP)
+    expect(items.first).not_to_contain_text("gwctl")
+    expect(items.get_by_text("Www expires")).to_be_hidden()
+    ana.take_screenshot("problems")
+    items.nth(1).locator("summary").press("Enter")
+    expect(items.get_by_text("Www expires")).to_be_visible()
+    expect(items.nth(1).get_by_text("gwctl next")).to_be_visible()
+    ana.take_screenshot("problems-details")
     expect(items.get_by_role("button", name="Revert")).to_have_count(1)
     expect(items.get_by_role("button", name="Accept")).to_have_count(1)
     expect(items.get_by_role("link", name="Canary", exact=True)).to_have_count(1)
@@ -503,6 +512,8 @@ def steers_a_canary(ana):
     steer("Abort", "failed", 0)
     ana.sees("somebody has aborted it")
     ana.open("?", "Overview")
+    ana.sees("The canary of pay has failed")
+    ana.take_screenshot("canary-failed")
     ana.press("Canary", "link")
     expect(ana.page).to_have_title("pay – Phalanx")
     steer("Restart", "running", 10)

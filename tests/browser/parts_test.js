@@ -8,7 +8,7 @@ import { compare, shorten } from "../../node/console/parts/diff.js";
 import { count, gwctl, relative } from "../../node/console/parts/format.js";
 import { parseLabels, upstreamOf } from "../../node/console/parts/forms.js";
 import { paths as matches } from "../../node/console/parts/objects.js";
-import { isAbout, undoOf } from "../../node/console/parts/problems.js";
+import { isAbout, titleOf, undoOf } from "../../node/console/parts/problems.js";
 import { wholeMinutes } from "../../node/console/parts/range.js";
 import { closest } from "../../node/console/pages/explain.js";
 import { arrange } from "../../node/console/parts/table.js";
@@ -138,6 +138,15 @@ Deno.test("a change counts as undone only by a revert of its objects", () => {
   assert.equal(undoOf(change, [revert, event(2, "POST /v1/apply", "b"), change]), revert);
   assert.equal(undoOf(change, [event(2, "POST /v1/revert", "b"), change]), undefined);
   assert.equal(undoOf(change, [event(4, "POST /v1/revert", "a"), revert, change]), undefined);
+});
+
+Deno.test("the title of a problem comes from its fields, and not from its sentences", () => {
+  const slow = { problem: "ErrorsUp", subject: "revision 7", what: "a: b", impact: { symptom: "slow" } };
+  assert.equal(titleOf({ ...slow, routes: ["orders"] }), "More slow responses on route orders");
+  assert.equal(titleOf({ ...slow, routes: ["orders", "cart"] }), "More slow responses on 2 routes");
+  assert.equal(titleOf({ problem: "CertificateEnds", subject: "www" }), "Certificate www needs renewal");
+  assert.equal(titleOf({ problem: "CertificateEnds" }), "A node can't renew its certificate");
+  assert.equal(titleOf({ problem: "Other", what: "of a newer node" }), "of a newer node");
 });
 
 Deno.test("an upstream has the problems of its targets, names and errors", () => {

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Name, NodeId, Revision};
+use crate::{Name, NodeId, Revision, rollout::Reason};
 
 crate::operations! {
     /// List the problems of the cluster, each with the next step.
@@ -91,6 +91,8 @@ pub enum Severity {
 /// The requests to a problem's routes that fail, are refused or are slow. Shares are from 0 to 1.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Impact {
+    /// The responses that have replaced successes: `errors`, `client_errors`, `redirects` or `slow`.
+    pub symptom: Reason,
     /// The share before the problem.
     pub usual: f64,
     /// The share now.

@@ -5,7 +5,7 @@ import { card, changeButton, heading, tabs } from "../parts/blocks.js";
 import { EVENT } from "../parts/columns.js";
 import { h } from "../parts/dom.js";
 import { time } from "../parts/format.js";
-import { problemBadge } from "../parts/problems.js";
+import { problemBadge, titleOf } from "../parts/problems.js";
 import { isReverted, verdictCell } from "../parts/rollouts.js";
 import { table } from "../parts/table.js";
 import { link, parameter } from "../state.js";
@@ -52,9 +52,9 @@ async function changes() {
           name: "Problem",
           field: "problem",
           style: "short",
-          value: ({ problem }) => problem?.what,
+          value: ({ problem }) => problem && titleOf(problem),
           cell: ({ problem }) =>
-            problem && h("a", { href: link({ page: "" }), title: problem.what }, problemBadge(problem)),
+            problem && h("a", { href: link({ page: "" }), title: titleOf(problem) }, problemBadge(problem)),
         },
         {
           name: "Undo",

@@ -6,7 +6,7 @@ import { charts } from "../parts/chart.js";
 import { errorShare, figures, nameColumn, NO_REQUESTS, objectsOf, trafficTable } from "../parts/columns.js";
 import { h } from "../parts/dom.js";
 import { count, duration, gwctl, percent, plural, relative } from "../parts/format.js";
-import { isOpen, problemList, toneOf } from "../parts/problems.js";
+import { isOpen, problemList, worstTone } from "../parts/problems.js";
 import { canaryBadge } from "../parts/rollouts.js";
 import { table } from "../parts/table.js";
 import { known, nodeName, timeOptions, timeRange } from "../state.js";
@@ -55,8 +55,7 @@ export async function load() {
 export function headline({ problems, silent = [] }) {
   const open = problems.filter(isOpen);
   if (open.length > 0) {
-    const tone = open.some((problem) => toneOf(problem) === "bad") ? "bad" : "warn";
-    return [tone, `${plural(open.length, "problem needs", "problems need")} attention`];
+    return [worstTone(open), `${plural(open.length, "problem needs", "problems need")} attention`];
   }
   return silent.length > 0
     ? ["warn", `No answer from ${silent.map(nodeName).join(", ")}`]

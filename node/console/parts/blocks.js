@@ -159,8 +159,8 @@ export const revisionLink = (revision, text = `revision ${revision}`) =>
 export const examplesLink = (filter, text) =>
   h("a", { href: link({ page: "requests", ...filter }), title: "Show example requests" }, text);
 
-/** Puts commas between the items. @param {Child[]} items */
-export const joined = (items) => items.map((item, at) => [at > 0 && ", ", item]);
+/** Puts a separator between the items. @param {Child[]} items */
+export const joined = (items, separator = ", ") => items.map((item, at) => [at > 0 && separator, item]);
 
 /** Shows the parts of a text that are in backticks as code, and keeps "100 %" on one line. @param {string} text */
 export const withCode = (text) =>

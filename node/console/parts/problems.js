@@ -14,12 +14,56 @@ const NAMED_MAX = 3;
 const LINKED_MAX = 100;
 /** The kinds of problems that the page Cluster explains. @type {Api.ProblemKind[]} */
 const OF_CLUSTER = ["NoQuorum", "NodeDown", "DiskFault", "ConfigStuck"];
+/** The kinds whose buttons replace the next step. @type {Api.ProblemKind[]} */
+const WITH_BUTTONS = ["ErrorsUp", "TargetsOut", "CanaryFailed", "CanaryWaits"];
+
+/** @type {Partial<Record<Api.RolloutReason, string>>} */
+const SYMPTOMS = {
+  errors: "errors",
+  client_errors: "4xx responses",
+  redirects: "redirects",
+  slow: "slow responses",
+};
+
+/** The title of each kind of problem. @type {Record<Api.ProblemKind, (subject: string, problem: Api.FoundProblem) => string>} */
+const TITLES = {
+  NoQuorum: (subject) => subject ? "The cluster has no quorum" : "A removed node is still running",
+  NodeDown: (id) => `${nodeName(id)} is down`,
+  DiskFault: (id) => `${nodeName(id)} can't store changes`,
+  ConfigStuck: (path) => path ? `${path} uses a removed feature` : "A node serves an old config",
+  FloatingIpDown: (name) => `Floating IP ${name} is at risk`,
+  NameUnresolved: (name) => `DNS lookups fail: ${name}`,
+  TargetsOut: (name) => `Upstream ${name} has unavailable targets`,
+  ProviderDown: (issuer) => `Identity provider ${issuer} fails`,
+  ErrorsUp: (_, { impact, routes = [] }) =>
+    `More ${SYMPTOMS[impact?.symptom ?? "errors"]} on ${
+      routes.length === 1 ? `route ${routes[0]}` : plural(routes.length, "route")
+    }`,
+  CanaryFailed: (route) => `The canary of ${route} has failed`,
+  CanaryWaits: (route) => `The canary of ${route} does not advance`,
+  LimitsCutOff: (id) => `${nodeName(id)} does not share its rate limits`,
+  SinkBehind: (name) => `Sink ${name} is behind`,
+  CertificateEnds: (name) => name ? `Certificate ${name} needs renewal` : "A node can't renew its certificate",
+  BackupFailed: (node) => `The backup of ${node} has failed`,
+  DiskFull: () => "A disk is almost full",
+  DiskSlow: () => "A disk is slow",
+  FewFiles: () => "The limit of open files is too low",
+  ClockOff: (id) => `The clock of ${nodeName(id)} differs`,
+  SettingsDiffer: (name) => `The setting ${name} differs between nodes`,
+  Other: (_, { what }) => what,
+};
+
+/** @param {Api.FoundProblem} problem */
+export const titleOf = (problem) => TITLES[problem.problem](problem.subject ?? "", problem);
+
+/** The tone of the worst of some open problems. @param {Api.FoundProblem[]} open */
+export const worstTone = (open) => open.some(({ severity }) => severity === "critical") ? "bad" : "warn";
 
 /** @param {Api.FoundProblem} problem */
 export const isOpen = (problem) => problem.ended_ms === undefined;
 
 /** @param {Api.FoundProblem} problem @returns {import("./blocks.js").Tone} */
-export const toneOf = (problem) =>
+const toneOf = (problem) =>
   !isOpen(problem) ? "plain" : problem.severity === "critical" ? "bad" : "warn";
 
 /** @param {Api.FoundProblem} problem */
@@ -65,18 +109,35 @@ function routeLinks(routes) {
   ];
 }
 
-/** @param {Api.FoundProblem} problem */
-function extent(problem) {
-  const { impact, routes = [], nodes, since_ms } = problem;
-  return [
-    impact && isOpen(problem) && [h("strong", {}, percent(impact.share)), " of requests now, "],
-    impact &&
-    `${isOpen(problem) ? "peak" : "Peak"} ${percent(impact.peak)}, usually ${percent(impact.usual)}. `,
-    `${isOpen(problem) ? "Since" : "Began at"} ${time(since_ms / 1000)}`,
-    routes.length > 0 && [" on ", routeLinks(routes)],
-    !impact && nodes.length > 0 && `, reported by ${nodes.map(nodeName).join(", ")}`,
-    ".",
+/** The line below the title: how much, since when, where, and why. @param {Api.FoundProblem} problem @param {Api.Event} [change] */
+function figures(problem, change) {
+  const { impact, routes = [], nodes, since_ms, revision, subject } = problem;
+  const cause = revision
+    ? ["after ", revisionLink(revision), change && [` by ${change.author}`, change.message && ` “${change.message}”`]]
+    : problem.problem === "ErrorsUp" && subject !== `route ${routes[0]}` && subject;
+  const parts = [
+    impact && [
+      h("strong", {}, percent(isOpen(problem) ? impact.share : impact.peak)),
+      ` ${SYMPTOMS[impact.symptom]}${isOpen(problem) ? "" : " at the peak"}, usually ${percent(impact.usual)}`,
+    ],
+    `${isOpen(problem) ? "since" : "began at"} ${time(since_ms / 1000)}`,
+    routes.length > 0 ? ["on ", routeLinks(routes)] : nodes.length > 0 && `seen by ${nodes.map(nodeName).join(", ")}`,
+    cause,
   ];
+  return joined(parts.filter((part) => part), " · ");
+}
+
+/** The node's own sentences, which open on request. @param {Api.FoundProblem} problem */
+function details(problem) {
+  const hasButtons = problem.revision || WITH_BUTTONS.includes(problem.problem);
+  return h(
+    "details",
+    {},
+    h("summary", {}, "Details"),
+    h("p", {}, withCode(sentence(problem.what))),
+    isOpen(problem) && h("p", {}, withCode(sentence(`Clients: ${problem.clients}`))),
+    isOpen(problem) && !hasButtons && h("p", {}, withCode(`Next step: ${problem.next}`)),
+  );
 }
 
 /** @param {Api.FoundProblem} problem @param {Api.Event[]} events @param {string} [route] */
@@ -89,25 +150,13 @@ function item(problem, events, route = problem.routes?.[0]) {
   const accept = () => Promise.all(routes.map(api.acceptTraffic));
   return h(
     "li",
-    { class: toneOf(problem) },
+    { class: toneOf(problem), "data-key": [problem.problem, subject || problem.nodes, isOpen(problem)].join() },
     h(
       "div",
       {},
-      h("p", { class: "what" }, problemBadge(problem), " ", withCode(problem.what)),
-      h("p", {}, extent(problem)),
-      revision && h(
-        "p",
-        {},
-        revisionLink(revision, `Revision ${revision}`),
-        event && [` by ${event.author}`, event.message && `: “${event.message}”`],
-        undo && [". Undone by ", revisionLink(undo)],
-        ".",
-      ),
-      isOpen(problem) && h(
-        "p",
-        { class: "quiet" },
-        withCode(`${sentence(`Clients: ${problem.clients}`)} Next step: ${problem.next}`),
-      ),
+      h("p", { class: "what" }, problemBadge(problem), " ", titleOf(problem)),
+      h("p", {}, figures(problem, event), undo && [" · undone by ", revisionLink(undo)]),
+      details(problem),
     ),
     h(
       "div",

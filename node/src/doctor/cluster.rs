@@ -108,7 +108,13 @@ mod tests {
     fn harm_to_clients_comes_first_and_ended_problems_last() {
         let problem = |kind| FoundProblem::new(kind, "", "", "", "");
         let harmful = |share, harmed_per_s| FoundProblem {
-            impact: Some(model::api::Impact { usual: 0.0, share, peak: share, harmed_per_s }),
+            impact: Some(model::api::Impact {
+                symptom: model::rollout::Reason::Errors,
+                usual: 0.0,
+                share,
+                peak: share,
+                harmed_per_s,
+            }),
             routes: vec![model::Name::new("orders").unwrap()],
             ..problem(ProblemKind::ErrorsUp).critical()
         };

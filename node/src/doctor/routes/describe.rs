@@ -12,7 +12,7 @@ use serde_json::Value;
 use traffic::{Failure, Harm, Symptom};
 
 use super::{Incident, Incidents};
-use crate::{blame::Change, doctor::list_names};
+use crate::{blame::Change, doctor::list_names, rollout};
 
 /// A warning that was known this long before a regression does not explain it.
 const WARNING_AGE_MAX_MS: u64 = 30_000;
@@ -69,6 +69,7 @@ impl Incident {
             None => share,
         };
         Impact {
+            symptom: rollout::describe(regression.harm.symptom).0,
             usual: own_usual.unwrap_or(pooled),
             share: own(regression.harm.share),
             peak: own(regression.peak()),
@@ -109,6 +110,7 @@ fn describe(incidents: &[&Incident]) -> Option<FoundProblem> {
         sum / impacts.iter().map(weight).sum::<f64>()
     };
     let impact = Impact {
+        symptom: impacts.first()?.symptom,
         usual: mean(|one| one.usual),
         share: mean(|one| one.share),
         peak: mean(|one| one.peak),
