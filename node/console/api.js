@@ -120,8 +120,11 @@ export function logOut() {
 /** @returns {Promise<Api.ClusterStatus>} */
 export const cluster = () => get("cluster");
 
-/** @returns {Promise<Api.ProblemReport>} */
-export const problems = () => get("problems");
+/** @type {Promise<Api.ProblemReport> | undefined} */
+let pendingProblems;
+
+/** A page and its head share one request, because it runs the checks of all nodes. @returns {Promise<Api.ProblemReport>} */
+export const problems = () => pendingProblems ??= get("problems").finally(() => pendingProblems = undefined);
 
 /** @param {string} route */
 export const acceptTraffic = (route) => request("POST", `problems/${segment(route)}/accept`);

@@ -5,6 +5,7 @@ import { notice } from "./parts/blocks.js";
 import { h, update } from "./parts/dom.js";
 import { sentence, time } from "./parts/format.js";
 import { frame, openFinder } from "./parts/frame.js";
+import { isOpen } from "./parts/problems.js";
 import { loadRollouts } from "./parts/rollouts.js";
 import { events, go, known, parameter } from "./state.js";
 
@@ -57,9 +58,17 @@ async function loadPage() {
   return { page, view: await page.load() };
 }
 
+/** No page waits for this, because a silent node delays the answer. */
+async function loadProblems() {
+  const report = await api.problems().catch(() => undefined);
+  known.problems = report?.problems.filter(isOpen) ?? known.problems;
+  draw();
+}
+
 async function loadCluster() {
   // Each key in a filter loads the page, but says nothing new about the cluster.
   if (document.activeElement?.matches("input") && Date.now() - clusterLoadedAt < REFRESH_MS) return;
+  loadProblems();
   const [cluster] = await Promise.all([api.cluster(), loadRollouts()]).catch((error) => {
     // gwctl and proxies respond with 502 if they reach no node.
     const isOffline = error instanceof api.Failure && [0, 502].includes(error.status);

@@ -10,6 +10,8 @@ export const known = {
   session: undefined,
   /** @type {Api.ClusterStatus | undefined} */
   cluster: undefined,
+  /** The open problems. @type {Api.FoundProblem[]} */
+  problems: [],
   /** @type {Api.RolloutStatus | undefined} */
   rollouts: undefined,
   /** @type {Api.ReasonHelp[] | undefined} */

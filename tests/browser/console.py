@@ -192,6 +192,12 @@ def sees_the_problems_of_the_nodes(ana):
     ana.press("Certificate", "link")
     expect(ana.page).to_have_title("Certificates – Phalanx")
     assert ana.parameter("q") == "name=www"
+    expect(ana.page.get_by_role("banner").get_by_role("link", name="2 problems")).to_be_visible()
+    ana.open("?page=cluster", "Cluster")
+    expect(ana.page.locator("main")).not_to_contain_text("Certificate expires")
+    problems.append({**expiring, "subject": ""})
+    ana.refresh()
+    ana.sees("Certificate expires")
     ana.page.unroute("**/v1/problems")
 
 

@@ -19,6 +19,18 @@ const FLOATING_IPS = {
   value: (member) => member.floating_ips.join(", ") || undefined,
 };
 
+/** @type {Column<Api.MemberStatus>} */
+const CERTIFICATE = {
+  name: "Certificate expires",
+  field: "certificate",
+  style: "number",
+  value: (member) => member.certificate_expires_at_ms ?? undefined,
+  cell: ({ certificate_expires_at_ms: at }) => at && relative(at / 1000),
+};
+
+/** True if a node can't renew its own certificate. @param {Api.FoundProblem} problem */
+const isFailedRenewal = ({ problem, subject }) => problem === "CertificateEnds" && !subject;
+
 export const docs = "docs/recipes/nodes.md";
 export const title = () => "Cluster";
 export const command = () => "gwctl cluster status";
@@ -79,13 +91,7 @@ export async function load() {
           value: (member) => member.installed ?? undefined,
         },
         ...figures(["requests", "errors", "p99"], trafficOf),
-        {
-          name: "Certificate expires",
-          field: "certificate",
-          style: "number",
-          value: (member) => member.certificate_expires_at_ms ?? undefined,
-          cell: ({ certificate_expires_at_ms: at }) => at && relative(at / 1000),
-        },
+        ...(known.problems.some(isFailedRenewal) ? [CERTIFICATE] : []),
       ],
     }),
     card(

@@ -4,7 +4,8 @@ import * as api from "../api.js";
 import { known, link, nodeName, parameter } from "../state.js";
 import { badge, copyable, icon, notice } from "./blocks.js";
 import { h } from "./dom.js";
-import { sentence } from "./format.js";
+import { plural, sentence } from "./format.js";
+import { worstTone } from "./problems.js";
 import { rangeForm, rangeSelect } from "./range.js";
 import { lastVerdict, openChange } from "./rollouts.js";
 
@@ -94,7 +95,7 @@ function menu() {
 
 /** @param {boolean} isUncertain */
 function clusterState(isUncertain) {
-  const { cluster, session } = known;
+  const { cluster, session, problems } = known;
   if (!cluster || known.offlineSince) return h("div", { class: "state" });
   const healthy = cluster.members.filter((member) => member.health === "healthy").length;
   const expected = cluster.members.filter((member) => member.health !== "stopped").length;
@@ -108,6 +109,8 @@ function clusterState(isUncertain) {
       { href: link({ page: "cluster" }) },
       badge(isUncertain ? "plain" : tone, `${healthy} of ${expected} nodes`),
     ),
+    problems.length > 0 &&
+      h("a", { href: link({ page: "" }) }, badge(worstTone(problems), plural(problems.length, "problem"))),
     h("span", { class: "quiet" }, `revision ${cluster.revision}`),
   );
 }
