@@ -306,9 +306,16 @@ def adds_a_route_a_consumer_and_a_key(ana):
 
 
 def adds_policies_from_examples(ana):
-    ana.open("?page=config", "Policies")
+    for entry, title in ("Config", "Groups"), ("Certificates", "Certificates"), ("Policies", "Policies"):
+        ana.page.locator(".menu").get_by_role("link", name=entry).press("Enter")
+        expect(ana.page).to_have_title(f"{title} – Phalanx")
+        expect(ana.page.locator(".menu [aria-current]")).to_have_text(entry)
     ana.press("Add a policy")
-    expect(ana.dialog.locator(".examples button")).not_to_have_count(0)
+    expect(ana.dialog.locator(".examples button").first).to_contain_text("api-key")
+    expect(ana.dialog.locator("h3").first).to_have_text("Authentication")
+    # Each standard type has a group.
+    expect(ana.dialog).not_to_contain_text("Your own types")
+    ana.take_screenshot("policy-types")
     ana.check_barriers()
     ana.press("waf")
     expect(ana.dialog.get_by_role("textbox")).to_have_value(re.compile("type: waf"))

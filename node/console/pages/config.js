@@ -1,4 +1,4 @@
-// The objects that have no page of their own in the menu.
+// The lists of policies, certificates, and the objects that have no entry in the menu.
 
 import * as api from "../api.js";
 import { card, changeButton, heading, named, PLURALS, tabs } from "../parts/blocks.js";
@@ -14,20 +14,20 @@ import { parameter } from "../state.js";
 /** @import { Column } from "../parts/table.js" */
 
 /** @type {Record<string, string>} */
-const KINDS = {
-  policy: "Policies",
-  requirement: "Requirements",
+const TABS = {
   group: "Groups",
+  requirement: "Requirements",
   tcp_route: "TCP routes",
   sink: "Sinks",
   floating_ip: "Floating IPs",
-  certificate: "Certificates",
   secret: "Secrets",
   schema: "Schemas",
   rule_set: "Rule sets",
   revocation: "Revocations",
   token: "Tokens",
 };
+/** @type {Record<string, string>} */
+const KINDS = { policy: "Policies", certificate: "Certificates", ...TABS };
 
 /** The commands that add the objects that documents can't contain. @type {Record<string, string | undefined>} */
 const ADDED_BY = {
@@ -121,13 +121,13 @@ export async function load() {
   const label = chosen === "policy" ? "Add a policy" : "Apply a document";
   return () => [
     heading(
-      "Config",
+      TABS[chosen] ? "Config" : KINDS[chosen],
       ADDED_BY[chosen]
         ? ["To add one, use ", h("code", {}, ADDED_BY[chosen]), "."]
-        : "Everything besides routes, consumers and upstreams.",
+        : !TABS[chosen] && "Authentication, limits and other rules for the requests of routes.",
       PLURALS[chosen] && changeButton(label, (forms) => forms.editYaml(undefined, chosen), "primary"),
     ),
-    tabs("config", KINDS, chosen),
+    TABS[chosen] && tabs("config", TABS, chosen),
     card("", list()),
   ];
 }

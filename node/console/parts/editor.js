@@ -20,6 +20,16 @@ const DOCS = {
   floating_ip: "docs/reference/floating-ips.md",
 };
 
+/** The standard types of policies, as docs/reference/policies.md groups them. */
+const TYPE_GROUPS = Object.entries({
+  "Authentication": "api-key basic jwt introspect login client-certificate token-issuer any-of forward-auth signature",
+  "Access control and security": "authorize ip cors waf validate",
+  "Limits": "rate-limit quota concurrency body-limit",
+  "Caching and compression": "cache compress",
+  "Transformation": "transform transcode grpc-web soap error-pages ext-proc",
+  "Debugging and testing": "request-id fault",
+}).map(([title, types]) => ({ title, types: types.split(" ") }));
+
 /** @type {Record<string, Api.JsonSchema> | undefined} */
 let schemas;
 
@@ -123,24 +133,29 @@ export async function editYaml(item, kind = "") {
     dialog.element.close();
     next();
   };
-  const buttons = examples.toSorted((one, other) =>
-    (one.body.type ?? "").localeCompare(other.body.type ?? "")
-  )
-    .map(({ label, description = "", body }) =>
-      h(
-        "button",
-        { onclick: choose(() => addExample(`${title}: ${label}`, kind, body)) },
-        h("strong", {}, label),
-        " ",
-        h("small", { class: "quiet" }, withCode(description)),
-      )
-    );
+  const buttons = new Map(examples.map(({ label, description = "", body }) => [
+    label,
+    h(
+      "button",
+      { onclick: choose(() => addExample(`${title}: ${label}`, kind, body)) },
+      h("strong", {}, label),
+      " ",
+      h("small", { class: "quiet" }, withCode(description)),
+    ),
+  ]));
+  const others = [...buttons.keys()].filter((label) => !TYPE_GROUPS.some(({ types }) => types.includes(label)));
+  const groups = [...TYPE_GROUPS, { title: kind === "policy" ? "Your own types" : "", types: others }]
+    .filter(({ types }) => types.some((type) => buttons.has(type)))
+    .map(({ title, types }) => [
+      title && h("h3", {}, title),
+      h("div", { class: "examples" }, types.map((type) => buttons.get(type))),
+    ]);
   const empty = h("button", { onclick: choose(() => editDocument({ kind })) }, "Apply a document instead");
   dialog.show(
     h(
       "div",
       {},
-      h("div", { class: "stack" }, h("div", { class: "examples" }, buttons)),
+      h("div", { class: "stack" }, groups),
       h("div", { class: "buttons" }, empty),
     ),
   );

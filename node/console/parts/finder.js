@@ -17,7 +17,7 @@ const KEY_PREFIX = "gw_live_";
 /** @param {string} text @returns {Promise<Result[]>} */
 async function find(text) {
   const pages = MENU.filter(([, title]) => title.toLowerCase().includes(text.toLowerCase()))
-    .map(([page, name]) => ({ kind: "page", name, href: link({ page }) }));
+    .map(([page, name, , kind]) => ({ kind: "page", name, href: link({ page, kind }) }));
   if (!text) return pages;
   // A credential must not get into a URL.
   if (text.startsWith(KEY_PREFIX)) return findKeys([`hint=${text.slice(-4)}`]);

@@ -11,14 +11,16 @@ import { lastVerdict, openChange } from "./rollouts.js";
 
 /** @import { Child } from "./dom.js" */
 
-/** The pages of the menu. @type {[string, string, Parameters<typeof icon>[0]][]} */
+/** The page, title and icon of each entry, and for config the kind. @type {[string, string, Parameters<typeof icon>[0], string?][]} */
 export const MENU = [
   ["", "Overview", "overview"],
   ["routes", "Routes", "routes"],
   ["consumers", "Consumers", "consumers"],
   ["upstreams", "Upstreams", "upstreams"],
+  ["config", "Policies", "policies", "policy"],
+  ["config", "Certificates", "certificates", "certificate"],
+  ["config", "Config", "config", "group"],
   ["requests", "Requests", "bad"],
-  ["config", "Config", "config"],
   ["cluster", "Cluster", "cluster"],
   ["history", "History", "history"],
   ["explain", "Explain", "explain"],
@@ -78,17 +80,21 @@ export function frame({ failure, content, silent, command, docs = "docs/recipes/
 }
 
 function menu() {
-  const page = parameter("page");
-  const current = parameter("kind") === "upstream" && page === "object" ? "upstreams" : PARENTS[page] ?? page;
+  const [page, kind] = [parameter("page"), parameter("kind") || "policy"];
+  const parent = kind === "upstream" && page === "object" ? "upstreams" : PARENTS[page] ?? page;
+  const entries = MENU.filter((entry) => entry[0] === parent);
+  const current = entries.find((entry) => entry[3] === kind) ?? entries.at(-1);
   return h(
     "nav",
     { class: "menu", "aria-label": "Pages" },
     h(
       "div",
       {},
-      MENU.map(([page, title, picture]) =>
-        h("a", { href: link({ page }), "aria-current": page === current && "page" }, icon(picture), title)
-      ),
+      MENU.map((entry) => {
+        const [page, title, picture, kind] = entry;
+        const attributes = { href: link({ page, kind }), "aria-current": entry === current && "page" };
+        return h("a", attributes, icon(picture), title);
+      }),
     ),
   );
 }
