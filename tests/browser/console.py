@@ -240,7 +240,7 @@ def sees_long_names_and_what_concerns_a_route(ana):
     apply({**target(1), "routes": {name: {"hosts": ["legacy-api.eu-central.example"], "match": match, "upstream": name}}}, "long names")
     apply(target(2), "only its upstream")
     unrelated = apply({"groups": {"unrelated": {}}}, "another object")
-    of_group = apply({"groups": {"partners": {"labels": {"tier": "gold"}}}}, "only its group")
+    of_group = apply({"groups": {"partners": {"policies": {"limit": {"limit": {"requests": 100_000, "per": "1h"}}}}}}, "only its group")
     ana.open("?page=consumer&name=acme", "acme")
     expect(ana.page.get_by_role("group", name="History")).to_contain_text(f"#{of_group}")
     expect(ana.page.locator(f"main a[href$='revision={unrelated}']")).to_have_count(0)
