@@ -22,7 +22,8 @@ const DOCS = {
 
 /** The standard types of policies, as docs/reference/policies.md groups them. */
 const TYPE_GROUPS = Object.entries({
-  "Authentication": "api-key basic jwt introspect login client-certificate token-issuer any-of forward-auth signature",
+  "Authentication":
+    "api-key basic jwt introspect login client-certificate token-issuer any-of forward-auth signature",
   "Access control and security": "authorize ip cors waf validate",
   "Limits": "rate-limit quota concurrency body-limit",
   "Caching and compression": "cache compress",
@@ -143,7 +144,9 @@ export async function editYaml(item, kind = "") {
       h("small", { class: "quiet" }, withCode(description)),
     ),
   ]));
-  const others = [...buttons.keys()].filter((label) => !TYPE_GROUPS.some(({ types }) => types.includes(label)));
+  const others = [...buttons.keys()].filter((label) =>
+    !TYPE_GROUPS.some(({ types }) => types.includes(label))
+  );
   const groups = [...TYPE_GROUPS, { title: kind === "policy" ? "Your own types" : "", types: others }]
     .filter(({ types }) => types.some((type) => buttons.has(type)))
     .map(({ title, types }) => [

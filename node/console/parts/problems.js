@@ -43,7 +43,8 @@ const TITLES = {
   CanaryWaits: (route) => `The canary of ${route} does not advance`,
   LimitsCutOff: (id) => `${nodeName(id)} does not share its rate limits`,
   SinkBehind: (name) => `Sink ${name} is behind`,
-  CertificateEnds: (name) => name ? `Certificate ${name} needs renewal` : "A node can't renew its certificate",
+  CertificateEnds: (name) =>
+    name ? `Certificate ${name} needs renewal` : "A node can't renew its certificate",
   BackupFailed: (node) => `The backup of ${node} has failed`,
   DiskFull: () => "A disk is almost full",
   DiskSlow: () => "A disk is slow",
@@ -63,8 +64,7 @@ export const worstTone = (open) => open.some(({ severity }) => severity === "cri
 export const isOpen = (problem) => problem.ended_ms === undefined;
 
 /** @param {Api.FoundProblem} problem @returns {import("./blocks.js").Tone} */
-const toneOf = (problem) =>
-  !isOpen(problem) ? "plain" : problem.severity === "critical" ? "bad" : "warn";
+const toneOf = (problem) => !isOpen(problem) ? "plain" : problem.severity === "critical" ? "bad" : "warn";
 
 /** @param {Api.FoundProblem} problem */
 export const problemBadge = (problem) =>
@@ -113,15 +113,23 @@ function routeLinks(routes) {
 function figures(problem, change) {
   const { impact, routes = [], nodes, since_ms, revision, subject } = problem;
   const cause = revision
-    ? ["after ", revisionLink(revision), change && [` by ${change.author}`, change.message && ` “${change.message}”`]]
+    ? [
+      "after ",
+      revisionLink(revision),
+      change && [` by ${change.author}`, change.message && ` “${change.message}”`],
+    ]
     : problem.problem === "ErrorsUp" && subject !== `route ${routes[0]}` && subject;
   const parts = [
     impact && [
       h("strong", {}, percent(isOpen(problem) ? impact.share : impact.peak)),
-      ` ${SYMPTOMS[impact.symptom]}${isOpen(problem) ? "" : " at the peak"}, usually ${percent(impact.usual)}`,
+      ` ${SYMPTOMS[impact.symptom]}${isOpen(problem) ? "" : " at the peak"}, usually ${
+        percent(impact.usual)
+      }`,
     ],
     `${isOpen(problem) ? "since" : "began at"} ${time(since_ms / 1000)}`,
-    routes.length > 0 ? ["on ", routeLinks(routes)] : nodes.length > 0 && `seen by ${nodes.map(nodeName).join(", ")}`,
+    routes.length > 0
+      ? ["on ", routeLinks(routes)]
+      : nodes.length > 0 && `seen by ${nodes.map(nodeName).join(", ")}`,
     cause,
   ];
   return joined(parts.filter((part) => part), " · ");
@@ -150,7 +158,10 @@ function item(problem, events, route = problem.routes?.[0]) {
   const accept = () => Promise.all(routes.map(api.acceptTraffic));
   return h(
     "li",
-    { class: toneOf(problem), "data-key": [problem.problem, subject || problem.nodes, isOpen(problem)].join() },
+    {
+      class: toneOf(problem),
+      "data-key": [problem.problem, subject || problem.nodes, isOpen(problem)].join(),
+    },
     h(
       "div",
       {},
