@@ -101,6 +101,11 @@ impl Failure {
         self
     }
 
+    /// Adds the file and line to each of a node's errors that is about a part of the document.
+    pub(crate) fn locate(self, origins: &config_files::Origins) -> Self {
+        Self { lines: self.lines.iter().map(|error| origins.locate_error(error)).collect(), ..self }
+    }
+
     /// Adds the nodes on which the error occurred.
     pub(crate) fn on_nodes(self, nodes: &[NodeId]) -> Self {
         Self { nodes: nodes.into(), ..self }
@@ -128,6 +133,12 @@ impl Failure {
             text = format!("{text} (request {request_id})");
         }
         Self { lines: violations.iter().map(Violation::to_string).collect(), code, ..Self::new(exit, text) }
+    }
+}
+
+impl From<config_files::Error> for Failure {
+    fn from(config_files::Error { is_usage, text, lines, hint }: config_files::Error) -> Self {
+        Self { lines, hint, ..Self::new(if is_usage { USAGE } else { REFUSED }, text) }
     }
 }
 

@@ -1,59 +1,21 @@
 //! Reads input from files, directories and standard input.
 
-mod document;
 pub(crate) mod field;
-pub(crate) mod folder;
-mod source;
-mod values;
 
 use std::{
-    io::{self, BufRead, ErrorKind, Read},
+    io::{self, BufRead, Read},
     path::Path,
-    sync::atomic::{AtomicBool, Ordering},
 };
 
 use base::secret::{BYTES_MAX, Form, clean, read_file};
-use serde_json::Value;
+use config_files::Error;
+pub(crate) use config_files::{Origins, Source, ValueOptions, document, folder, is_stdin_read, parse_text};
 
-pub(crate) use self::{
-    document::{Origins, document},
-    source::Source,
-    values::ValueOptions,
-};
 use crate::failure::Failure;
-
-static IS_STDIN_READ: AtomicBool = AtomicBool::new(false);
-
-/// True if standard input was already consumed.
-pub(crate) fn is_stdin_read() -> bool {
-    IS_STDIN_READ.load(Ordering::Relaxed)
-}
 
 /// Reads a file, or standard input for `-`.
 pub(crate) fn read(path: &str) -> Result<String, Failure> {
-    if path != "-" {
-        return std::fs::read_to_string(path).map_err(|error| unreadable(path, &error));
-    }
-    if IS_STDIN_READ.swap(true, Ordering::Relaxed) {
-        return Err(Failure::usage(
-            "only one option can be `-`, because standard input can only be read once",
-        ));
-    }
-    io::read_to_string(io::stdin()).map_err(|error| unreadable("standard input", &error))
-}
-
-fn unreadable(path: &str, error: &io::Error) -> Failure {
-    match error.kind() {
-        ErrorKind::InvalidData => Failure::usage(format!("{path}: the text is not UTF-8"))
-            .hint("save it as UTF-8; some editors on Windows write UTF-16"),
-        _ => Failure::usage(format!("{path}: {error}")),
-    }
-}
-
-/// Parses YAML or JSON. `origin` is the name of the source for error messages.
-pub(crate) fn parse_text(origin: &str, text: &str) -> Result<Value, Failure> {
-    model::document::parse(text)
-        .map_err(|violation| Failure::refused(format!("{origin}: {}", violation.message)))
+    Ok(config_files::read(path)?)
 }
 
 /// Reads a secret from a file, or from standard input for `-`: all of it for [`Form::Text`], and
@@ -68,7 +30,7 @@ pub(crate) fn secret(file: &str, form: Form) -> Result<String, Failure> {
     }
     let mut line = Vec::new();
     let read = io::stdin().lock().take(BYTES_MAX + 1).read_until(b'\n', &mut line);
-    read.map_err(|error| unreadable("standard input", &error))?;
+    read.map_err(|error| Error::unreadable("standard input", &error))?;
     clean_secret("the next line of standard input", line, form)
 }
 

@@ -75,7 +75,7 @@ impl Apply {
         let (request, origins) = self.document.request(self.dry_run)?;
         let call = Call::new(&api::Apply {}, &request, &self.confirm.parameters(&self.wait, global));
         let applied = announced_client(global)?.send(call.if_match(self.base)).await;
-        let applied = applied.map_err(|failure| origins.locate_errors(failure))?;
+        let applied = applied.map_err(|failure| failure.locate(&origins))?;
         if self.dry_run { report_plan(global, &applied) } else { self.confirm.report(global, &applied).await }
     }
 }
@@ -95,7 +95,7 @@ impl Plan {
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let (request, origins) = self.document.request(true)?;
         let applied = announced_client(global)?.call_with(&api::Apply {}, &request).await;
-        let applied = applied.map_err(|failure| origins.locate_errors(failure))?;
+        let applied = applied.map_err(|failure| failure.locate(&origins))?;
         report_plan(global, &applied)?;
         if self.exit_code && !applied.steps.is_empty() { Err(Failure::found()) } else { Ok(()) }
     }

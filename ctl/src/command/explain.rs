@@ -52,7 +52,7 @@ impl Explain {
         let (request, origins) = self.read()?;
         let client = global.client()?;
         let explanation = client.call_with(&api::Explain {}, &request).await;
-        let explanation = explanation.map_err(|failure| origins.locate_errors(failure))?;
+        let explanation = explanation.map_err(|failure| failure.locate(&origins))?;
         let mut legend = client.legend(global.output).await;
         output::print(global.output, &explanation, |explanation| {
             let of_policies = explanation.policies.iter().filter_map(|policy| policy.reason.as_ref());

@@ -38,7 +38,7 @@ impl Try {
         let request = TrialRequest { method, url, headers, body, responses, write: self.write, document };
         let client = global.client()?;
         let trial = client.call_with(&TryRequest {}, &request).await;
-        let trial = trial.map_err(|failure| origins.locate_errors(failure))?;
+        let trial = trial.map_err(|failure| failure.locate(&origins))?;
         let mut legend = client.legend(global.output).await;
         output::print(global.output, &trial, |trial| text(trial) + &legend.explain(reason(trial)))
     }

@@ -19,6 +19,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("backup-keys", &[]),
     ("yaml", &[]),
     ("model", &["base", "yaml"]),
+    ("config-files", &["model", "yaml"]),
     ("cache", &["base"]),
     ("limits", &["base"]),
     ("floating", &[]),
@@ -85,7 +86,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("resolver", &[]),
     ("raft", &["base", "cluster-proto", "journal", "model", "panics", "resolver"]),
     ("announcer", &["base", "floating"]),
-    ("ctl", &["backup-keys", "base", "import", "model", "resolver", "waf", "yaml"]),
+    ("ctl", &["backup-keys", "base", "config-files", "import", "model", "resolver", "waf", "yaml"]),
     (
         "node",
         &[

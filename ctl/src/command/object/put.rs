@@ -189,12 +189,13 @@ impl<S: Spec> Put<S> {
                     return Err(already_exists(S::KIND, name));
                 }
                 Err(failure) => {
-                    let failure = self.fields.suggest_file(failure);
+                    let mut failure = self.fields.suggest_file(failure);
                     let Some(source) = &source else {
                         let spec = &document[S::KIND.plural()][name];
                         return Err(guide::explain_errors(S::KIND, name, spec, failure));
                     };
-                    return Err(source.locate_object_errors(&format!("{}.{name}", S::KIND.plural()), failure));
+                    source.locate_object_errors(&format!("{}.{name}", S::KIND.plural()), &mut failure.lines);
+                    return Err(failure);
                 }
                 Ok(applied) => {
                     output::warn(&Vec::from_iter(dropped.warning()));

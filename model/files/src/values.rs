@@ -7,45 +7,45 @@ use model::document::DOCUMENT_BYTES_MAX;
 use serde_json::{Map, Value};
 use yaml::{Outline, Tagged};
 
-use super::Source;
-use crate::failure::Failure;
+use crate::Error;
+use crate::Source;
 
 const VALUE_TAG: &str = "!value";
 /// The tags that refer to values.
-pub(super) const TAGS: [&str; 2] = [VALUE_TAG, "!sub"];
+pub(crate) const TAGS: [&str; 2] = [VALUE_TAG, "!sub"];
 
 /// The options that supply values. The command must also have the option `file`.
 #[derive(Debug, Default, Args)]
-pub(crate) struct ValueOptions {
+pub struct ValueOptions {
     /// YAML file with values for the tags `!value` and `!sub`. Repeat it for several: later files
     /// win.
     #[arg(long, value_name = "FILE", requires = "file")]
-    pub(super) values: Vec<String>,
+    pub(crate) values: Vec<String>,
     /// One value: a text, an integer or a boolean. It wins over --values. Repeat it for several.
     #[arg(long, value_name = "NAME=VALUE", requires = "file")]
-    pub(super) value: Vec<String>,
+    pub(crate) value: Vec<String>,
 }
 
 /// The values by name.
 #[derive(Default)]
-pub(super) struct Values {
+pub(crate) struct Values {
     by_name: Map<String, Value>,
     /// The numbers and booleans as they are written, such as `+49` or `1.10`.
     spellings: BTreeMap<String, String>,
     /// The names from `--value` that no document has used yet.
-    pub(super) unused: BTreeSet<String>,
+    pub(crate) unused: BTreeSet<String>,
     /// The total size of the inserted values.
     inserted_bytes: usize,
 }
 
 impl Values {
     /// Reads the values that the options name.
-    pub(super) fn read(options: &ValueOptions) -> Result<Self, Failure> {
+    pub(crate) fn read(options: &ValueOptions) -> Result<Self, Error> {
         let mut values = Self::default();
         for file in &options.values {
             let source = Source::read(file)?;
             let Value::Object(by_name) = source.parse()? else {
-                return Err(Failure::refused(format!("{file}: the file must be a map of names to values")));
+                return Err(Error::invalid(format!("{file}: the file must be a map of names to values")));
             };
             values.spellings.retain(|name, _| !by_name.contains_key(name));
             for (name, text) in source.outline().into_iter().flat_map(Outline::scalars) {
@@ -56,7 +56,7 @@ impl Values {
             values.by_name.extend(by_name);
         }
         for option in &options.value {
-            let malformed = || Failure::usage(format!("--value {option:?} must have the form NAME=VALUE"));
+            let malformed = || Error::usage(format!("--value {option:?} must have the form NAME=VALUE"));
             let (name, text) = option.split_once('=').ok_or_else(malformed)?;
             values.by_name.insert(name.to_owned(), parse_scalar(text));
             values.spellings.insert(name.to_owned(), text.to_owned());
@@ -66,7 +66,7 @@ impl Values {
     }
 
     /// Returns the replacement for a tagged scalar.
-    pub(super) fn resolve(&mut self, scalar: &Tagged) -> Result<Value, String> {
+    pub(crate) fn resolve(&mut self, scalar: &Tagged) -> Result<Value, String> {
         match scalar.tag {
             VALUE_TAG => {
                 let value = self.get(&scalar.text)?.clone();
@@ -78,7 +78,7 @@ impl Values {
     }
 
     /// True if the inserted values exceed the maximum size of a document.
-    pub(super) fn is_over_budget(&self) -> bool {
+    pub(crate) fn is_over_budget(&self) -> bool {
         self.inserted_bytes > DOCUMENT_BYTES_MAX
     }
 

@@ -6,13 +6,13 @@ use model::document::DOCUMENT_BYTES_MAX;
 use serde_json::Value;
 use yaml::{Outline, Tagged};
 
-use super::{read, values::TAGS};
-use crate::failure::Failure;
+use crate::Error;
+use crate::{read, values::TAGS};
 
 /// A file, or one document of a file with several.
-pub(crate) struct Source {
+pub struct Source {
     /// The name of the file for messages.
-    pub(crate) name: String,
+    pub name: String,
     /// The number of lines in the file before `text`.
     offset: usize,
     text: String,
@@ -22,7 +22,7 @@ pub(crate) struct Source {
 
 impl Source {
     /// Reads a file, or standard input for `-`.
-    pub(crate) fn read(path: &str) -> Result<Self, Failure> {
+    pub fn read(path: &str) -> Result<Self, Error> {
         let name = if path == "-" { "standard input" } else { path };
         Ok(Self::new(name, 0, read(path)?.trim_start_matches('\u{feff}')))
     }
@@ -32,13 +32,13 @@ impl Source {
     }
 
     /// Parses the text as YAML or JSON without tags.
-    pub(crate) fn parse(&self) -> Result<Value, Failure> {
-        super::parse_text(&self.name, &self.text)
+    pub fn parse(&self) -> Result<Value, Error> {
+        crate::parse_text(&self.name, &self.text)
     }
 
     /// Splits a stream into its documents, and leaves out the empty ones. `---` at the start of a
     /// line is never part of a scalar (YAML 1.2, section 9.1.4).
-    pub(super) fn split(&self) -> Vec<Self> {
+    pub(crate) fn split(&self) -> Vec<Self> {
         let mut documents = Vec::new();
         let (mut current, mut has_content) = (Self::new(&self.name, 0, ""), false);
         let mut is_after_directive = false;
@@ -64,7 +64,7 @@ impl Source {
     }
 
     /// Parses the text, and also returns the scalars that refer to values.
-    pub(super) fn parse_template(&self) -> Result<(Value, Vec<Tagged>), String> {
+    pub(crate) fn parse_template(&self) -> Result<(Value, Vec<Tagged>), String> {
         // With empty lines before the text, the parser's errors have the lines of the whole file.
         let (value, mut tagged) = parse_template(&self.text).map_err(|error| {
             let padded = "\n".repeat(self.offset) + self.text.as_str();
@@ -75,27 +75,26 @@ impl Source {
     }
 
     /// Returns the outline, or `None` if the text is not valid YAML.
-    pub(super) fn outline(&self) -> Option<&Outline> {
+    pub(crate) fn outline(&self) -> Option<&Outline> {
         self.outline.get_or_init(|| Outline::parse(&self.text, &TAGS).ok()).as_ref()
     }
 
     /// Returns `FILE:LINE` for a path such as `routes.a.hosts[0]`.
-    pub(super) fn locate(&self, path: &str) -> String {
+    pub(crate) fn locate(&self, path: &str) -> String {
         let line = self.outline().map_or(1, |outline| outline.line(path));
         format!("{}:{}", self.name, self.offset + line)
     }
 
     /// Adds the file and line to a node's errors about the object at the path `object`, such as
     /// `routes.a`. The file has the fields of this object, or the output of `get`.
-    pub(crate) fn locate_object_errors(&self, object: &str, mut failure: Failure) -> Failure {
+    pub fn locate_object_errors(&self, object: &str, errors: &mut [String]) {
         let root = if self.parse().is_ok_and(|value| value.get("spec").is_some()) { "spec" } else { "" };
-        for error in &mut failure.lines {
+        for error in errors {
             let field = error.split_once(": ").and_then(|(path, _)| path.strip_prefix(object));
             if let Some(field) = field.filter(|field| field.is_empty() || field.starts_with('.')) {
                 *error = format!("{}: {error}", self.locate(&format!("{root}{field}")));
             }
         }
-        failure
     }
 }
 
@@ -126,13 +125,9 @@ mod tests {
     #[test]
     fn errors_of_a_single_object_get_their_lines() {
         for (text, line) in [("hosts: []\nupstream: u\n", 2), ("name: a\nspec:\n  upstream: u\n", 3)] {
-            let lines = vec!["routes.a.upstream: no".to_owned(), "routes.ab: no".to_owned()];
-            let failure = Failure { lines, ..Failure::refused("invalid") };
-            let located = Source::new("f", 0, text).locate_object_errors("routes.a", failure);
-            assert_eq!(
-                located.lines,
-                [format!("f:{line}: routes.a.upstream: no"), "routes.ab: no".to_owned()]
-            );
+            let mut errors = ["routes.a.upstream: no".to_owned(), "routes.ab: no".to_owned()];
+            Source::new("f", 0, text).locate_object_errors("routes.a", &mut errors);
+            assert_eq!(errors, [format!("f:{line}: routes.a.upstream: no"), "routes.ab: no".to_owned()]);
         }
     }
 }

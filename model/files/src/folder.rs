@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::failure::Failure;
+use crate::Error;
 
 /// The file name extensions of documents, in upper or lower case.
 const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
@@ -11,7 +11,7 @@ const DEPTH_MAX: usize = 16;
 
 /// Returns the documents in a directory and its subdirectories. Any other path is returned as it
 /// is. Files with doubtful names are added to `problems`.
-pub(super) fn files(path: &str, problems: &mut Vec<String>) -> Result<Vec<String>, Failure> {
+pub(crate) fn files(path: &str, problems: &mut Vec<String>) -> Result<Vec<String>, Error> {
     if path == "-" || !Path::new(path).is_dir() {
         return Ok(vec![path.to_owned()]);
     }
@@ -26,16 +26,16 @@ pub(super) fn files(path: &str, problems: &mut Vec<String>) -> Result<Vec<String
 /// Adds the documents in `folder` to `files`, sorted by name. Hidden files and editor backups are
 /// ignored. Other files that look like documents are reported as problems: if they were ignored,
 /// `--prune` would delete their objects.
-pub(crate) fn list(
+pub fn list(
     folder: &Path,
     extensions: &[&str],
     depth: usize,
     files: &mut Vec<String>,
     problems: &mut Vec<String>,
-) -> Result<(), Failure> {
-    let bad = |error: std::io::Error| Failure::usage(format!("{}: {error}", folder.display()));
+) -> Result<(), Error> {
+    let bad = |error: std::io::Error| Error::usage(format!("{}: {error}", folder.display()));
     if depth > DEPTH_MAX {
-        return Err(Failure::usage(format!(
+        return Err(Error::usage(format!(
             "{}: folders are nested more than {DEPTH_MAX} levels deep",
             folder.display()
         )));

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
-use super::{Source, ValueOptions, folder, values::Values};
-use crate::failure::Failure;
+use crate::Error;
+use crate::{Source, ValueOptions, folder, values::Values};
 
 /// The maximum number of reported problems. Each one costs a search for its line.
 const PROBLEMS_MAX: usize = 1_000;
@@ -14,21 +14,20 @@ const FIELD_BYTES_MAX: usize = 100;
 
 /// The sources of a merged document.
 #[derive(Default)]
-pub(crate) struct Origins {
+pub struct Origins {
     sources: Vec<Source>,
     /// The index in `sources` of each top-level field and each object, by path.
     by_path: BTreeMap<String, usize>,
 }
 
 impl Origins {
-    /// Adds the file and line to each of a node's errors that is about a part of the document.
-    pub(crate) fn locate_errors(&self, mut failure: Failure) -> Failure {
-        for error in &mut failure.lines {
-            if let Some(location) = error.split_once(": ").and_then(|(path, _)| self.locate(path)) {
-                *error = format!("{location}: {error}");
-            }
+    /// Adds the file and line to an error of the form `PATH: MESSAGE`, if it is about a part of the
+    /// document.
+    pub fn locate_error(&self, error: &str) -> String {
+        match error.split_once(": ").and_then(|(path, _)| self.locate(path)) {
+            Some(location) => format!("{location}: {error}"),
+            None => error.to_owned(),
         }
-        failure
     }
 
     /// Returns `FILE:LINE` for a path. `None` if its object is not in the document.
@@ -42,10 +41,7 @@ impl Origins {
 
 /// Reads files, folders and standard input (`-`), and returns them as one JSON document. Without
 /// paths, there is no document.
-pub(crate) fn document(
-    paths: &[String],
-    options: &ValueOptions,
-) -> Result<(Option<String>, Origins), Failure> {
+pub fn document(paths: &[String], options: &ValueOptions) -> Result<(Option<String>, Origins), Error> {
     if paths.is_empty() {
         return Ok((None, Origins::default()));
     }
@@ -63,11 +59,11 @@ pub(crate) fn document(
         }
     }
     if !merger.problems.is_empty() {
-        let failure = Failure::refused("the documents have errors; nothing was sent");
-        return Err(Failure { lines: merger.problems, ..failure });
+        let error = Error::invalid("the documents have errors; nothing was sent");
+        return Err(Error { lines: merger.problems, ..error });
     }
     if let Some(name) = merger.values.unused.first() {
-        return Err(Failure::usage(format!("--value {name}: no document uses this value")).hint(format!(
+        return Err(Error::usage(format!("--value {name}: no document uses this value")).hint(format!(
             "write `!value {name}` or `!sub \"${{{name}}}\"` in a document, or correct the name"
         )));
     }
@@ -187,15 +183,15 @@ mod tests {
             self.0.path().join(name).display().to_string()
         }
 
-        fn read(&self, names: &[&str], options: &ValueOptions) -> Result<(Value, Origins), Failure> {
+        fn read(&self, names: &[&str], options: &ValueOptions) -> Result<(Value, Origins), Error> {
             let paths: Vec<_> = names.iter().map(|name| self.path(name)).collect();
             let (text, origins) = document(&paths, options)?;
             Ok((serde_json::from_str(&text.unwrap()).unwrap(), origins))
         }
 
         /// Returns the details of an error, with relative file names.
-        fn lines(&self, failure: &Failure) -> Vec<String> {
-            failure.lines.iter().map(|line| line.replace(&self.path(""), "")).collect()
+        fn lines(&self, error: &Error) -> Vec<String> {
+            error.lines.iter().map(|line| line.replace(&self.path(""), "")).collect()
         }
     }
 
@@ -248,8 +244,8 @@ mod tests {
     #[test]
     fn a_file_that_is_given_twice_is_reported_as_such() {
         let folder = Folder::new(&[("o/s.yaml", "routes: {a: {}, b: {}}")]);
-        let failure = folder.read(&["o", "o/../o/s.yaml"], &ValueOptions::default()).err().unwrap();
-        let problems = folder.lines(&failure);
+        let error = folder.read(&["o", "o/../o/s.yaml"], &ValueOptions::default()).err().unwrap();
+        let problems = folder.lines(&error);
         assert!(
             problems.len() == 1 && problems[0].contains("s.yaml: the file was given twice"),
             "{problems:?}"
@@ -285,8 +281,10 @@ mod tests {
             ("routes.a.b.hosts[0]: no", "b.json:3: "),
             ("routes.stored.upstream: no", ""),
         ] {
-            let failure = Failure { lines: vec![error.to_owned()], ..Failure::refused("invalid") };
-            assert_eq!(folder.lines(&origins.locate_errors(failure)), [format!("{location}{error}")]);
+            assert_eq!(
+                origins.locate_error(error).replace(&folder.path(""), ""),
+                format!("{location}{error}")
+            );
         }
     }
 }

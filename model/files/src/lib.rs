@@ -1,0 +1,82 @@
+//! Reads config documents from files, folders and standard input, for `gwctl` and `gwnode`.
+//!
+//! [`document`] merges them, and replaces the tags `!value` and `!sub`. [`Origins`] finds the file
+//! and line of an error.
+
+mod document;
+pub mod folder;
+mod source;
+mod values;
+
+use std::{
+    io::{self, ErrorKind},
+    sync::atomic::{AtomicBool, Ordering},
+};
+
+use serde_json::Value;
+
+pub use self::{
+    document::{Origins, document},
+    source::Source,
+    values::ValueOptions,
+};
+
+/// Why the files can't be used.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Error {
+    /// True if an option is wrong or a file can't be read, and false if the content is wrong.
+    pub is_usage: bool,
+    /// The error message.
+    pub text: String,
+    /// The individual errors, each with its file.
+    pub lines: Vec<String>,
+    /// A next step for the user.
+    pub hint: Option<String>,
+}
+
+impl Error {
+    fn invalid(text: impl Into<String>) -> Self {
+        Self { text: text.into(), ..Self::default() }
+    }
+
+    fn usage(text: impl Into<String>) -> Self {
+        Self { is_usage: true, ..Self::invalid(text) }
+    }
+
+    fn hint(self, hint: impl Into<String>) -> Self {
+        Self { hint: Some(hint.into()), ..self }
+    }
+
+    /// Creates the error for a source that can't be read.
+    pub fn unreadable(source: &str, error: &io::Error) -> Self {
+        match error.kind() {
+            ErrorKind::InvalidData => Self::usage(format!("{source}: the text is not UTF-8"))
+                .hint("save it as UTF-8; some editors on Windows write UTF-16"),
+            _ => Self::usage(format!("{source}: {error}")),
+        }
+    }
+}
+
+static IS_STDIN_READ: AtomicBool = AtomicBool::new(false);
+
+/// True if standard input was already consumed.
+pub fn is_stdin_read() -> bool {
+    IS_STDIN_READ.load(Ordering::Relaxed)
+}
+
+/// Reads a file, or standard input for `-`.
+pub fn read(path: &str) -> Result<String, Error> {
+    if path != "-" {
+        return std::fs::read_to_string(path).map_err(|error| Error::unreadable(path, &error));
+    }
+    if IS_STDIN_READ.swap(true, Ordering::Relaxed) {
+        return Err(Error::usage("only one option can be `-`, because standard input can only be read once"));
+    }
+    io::read_to_string(io::stdin()).map_err(|error| Error::unreadable("standard input", &error))
+}
+
+/// Parses YAML or JSON. `origin` is the name of the source for error messages.
+pub fn parse_text(origin: &str, text: &str) -> Result<Value, Error> {
+    model::document::parse(text)
+        .map_err(|violation| Error::invalid(format!("{origin}: {}", violation.message)))
+}
