@@ -26,7 +26,7 @@ use std::fmt;
 
 pub use self::floating_ip::{floating_ips_of_members, member_addresses};
 pub(crate) use self::references::references_of;
-pub use self::references::upstreams_only_for_sinks;
+pub use self::references::{outside_references, upstreams_only_for_sinks};
 pub use self::text::{PROTECTED_HEADERS, REGEX_LEVELS_MAX, regex_error};
 pub use crate::violation::VIOLATIONS_MAX;
 use crate::{

@@ -18,7 +18,10 @@ pub(crate) fn secrets_in_text(field: &str, text: &str) -> Vec<Reference> {
     }
     let reference = |rest: &str| {
         let (name, _) = rest.strip_prefix(['\'', '"'])?.split_once(['\'', '"'])?;
-        Some(Reference::new(field, Kind::Secret, &Name::new(name).ok()?))
+        Some(Reference {
+            is_in_expression: true,
+            ..Reference::new(field, Kind::Secret, &Name::new(name).ok()?)
+        })
     };
     let mut references: Vec<Reference> = text.split(SECRET_CALL).skip(1).filter_map(reference).collect();
     references.dedup();

@@ -79,12 +79,14 @@ pub struct Reference {
     pub kind: Kind,
     /// The name of the object.
     pub name: Name,
+    /// True if the field is an expression or template, and not just the name.
+    pub is_in_expression: bool,
 }
 
 impl Reference {
     /// Creates the reference of the field with this path.
     pub fn new(field: impl Into<String>, kind: Kind, name: &Name) -> Self {
-        Self { field: field.into(), kind, name: name.clone() }
+        Self { field: field.into(), kind, name: name.clone(), is_in_expression: false }
     }
 
     /// Creates the references of a field that has a list of names.

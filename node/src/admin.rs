@@ -37,9 +37,9 @@ use self::{
 };
 pub(crate) use self::{
     api::{
-        check_operations,
+        check_operations, document_violations,
         metrics::{computed_metrics, register_build_info},
-        openapi_document,
+        openapi_document, write_served,
     },
     server::{
         STOP_GRACE,

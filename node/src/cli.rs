@@ -1,5 +1,6 @@
 //! The commands of `gwnode`.
 
+mod check;
 mod demo;
 mod describe;
 mod local;
@@ -20,6 +21,7 @@ use model::api::{CheckReadiness, CommonParameters, NoBody};
 use rustix::fs::Mode;
 
 use crate::{
+    files::{Files, serve},
     identity, os, run,
     settings::{RawSettings, Settings},
 };
@@ -34,7 +36,31 @@ struct Arguments {
 
 #[derive(clap::Subcommand)]
 enum Command {
-    /// Run a node
+    /// Serve a config file on this machine, and apply each save
+    #[command(
+        before_help = "Examples:\n  gwnode serve -f gateway.yaml\n  gwnode serve -f config/ --proxy 0.0.0.0:80"
+    )]
+    Serve {
+        #[command(flatten)]
+        files: Files,
+        /// File with settings, in TOML; flags and the environment override it
+        #[arg(long, env = "PHALANX_SETTINGS", value_name = "FILE")]
+        config: Option<PathBuf>,
+        #[command(flatten)]
+        given: RawSettings,
+    },
+    /// Check config files without a cluster: exit code 0 or 1
+    #[command(
+        before_help = "Examples:\n  gwnode check -f gateway.yaml\n  gwnode check -f config/ --values staging.yaml"
+    )]
+    Check {
+        #[command(flatten)]
+        files: Files,
+        /// Output format
+        #[arg(short, long, value_enum, default_value = "text")]
+        output: check::Format,
+    },
+    /// Run a node of a cluster
     Run {
         /// File with settings, in TOML; flags and the environment override it
         #[arg(long, env = "PHALANX_SETTINGS", value_name = "FILE")]
@@ -127,11 +153,14 @@ pub fn main(catalog: Catalog) -> ExitCode {
     let matches = base::command_line::without_empty_variables(command()).get_matches();
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let code = match arguments.command {
-        Command::Run { config, given } => with_settings(given, config, |settings| {
-            finish(async move {
-                start_log(&settings.log, settings.log_json)?;
-                Box::pin(run::run(settings, catalog, gateway::Registry::new())).await
+        Command::Serve { files, config, given } => {
+            with_settings(given, config, serve::settings, |settings| {
+                finish(run_node(settings, catalog, Some(files)))
             })
+        }
+        Command::Check { files, output } => check::run(&files, output, &catalog),
+        Command::Run { config, given } => with_settings(given, config, RawSettings::check, |settings| {
+            finish(run_node(settings, catalog, None))
         }),
         Command::Announcer { socket, allow } => finish(async move {
             start_log("info", false)?;
@@ -141,9 +170,11 @@ pub fn main(catalog: Catalog) -> ExitCode {
             }
         }),
         Command::Restore { source, check: true, key, .. } => finish(restore::run(source, key, None, catalog)),
-        Command::Restore { source, key, config, given, .. } => with_settings(given, config, |settings| {
-            finish(restore::run(source, key, Some(settings), catalog))
-        }),
+        Command::Restore { source, key, config, given, .. } => {
+            with_settings(given, config, RawSettings::check, |settings| {
+                finish(restore::run(source, key, Some(settings), catalog))
+            })
+        }
         Command::Manual { folder } => finish(async move { Ok(clap_mangen::generate_to(command(), folder)?) }),
         Command::Describe { data } => finish(describe::run(data, catalog)),
         Command::Demo { dir } => finish(demo::run(dir)),
@@ -166,13 +197,24 @@ pub fn main(catalog: Catalog) -> ExitCode {
     code
 }
 
+async fn run_node(settings: Settings, catalog: Catalog, files: Option<Files>) -> anyhow::Result<()> {
+    if let Some(files) = &files {
+        panics::with_stack("check", panics::STACK_BYTES, || {
+            files.check_before_start(&settings.data, &catalog)
+        })?;
+    }
+    start_log(&settings.log, settings.log_json)?;
+    Box::pin(run::run(settings, catalog, gateway::Registry::new(), files)).await
+}
+
 /// Runs a command if the settings are valid.
 fn with_settings(
     given: RawSettings,
     file: Option<PathBuf>,
+    check: fn(RawSettings) -> anyhow::Result<Settings>,
     command: impl FnOnce(Settings) -> ExitCode,
 ) -> ExitCode {
-    given.over_file(file.as_deref()).and_then(RawSettings::check).map(command).unwrap_or_else(|error| {
+    given.over_file(file.as_deref()).and_then(check).map(command).unwrap_or_else(|error| {
         terminal::print_error(format_args!("{error:#}"));
         ExitCode::from(EXIT_USAGE)
     })

@@ -77,9 +77,10 @@ struct CheckContext<'a> {
 }
 
 /// All checks of a single node.
-const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 14] = [
+const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 15] = [
     members::check,
     config::check,
+    config::check_served_files,
     config::check_removed_features,
     floating_ips::check,
     names::check,

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `cli` | the commands of `gwnode` |
 //! | `run` | starts, connects and stops all parts; forms or joins a cluster |
+//! | `files` | `gwnode serve` and `gwnode check` |
 //! | `admin` | the admin API |
 //! | `rollout` | which config the data plane serves; guards and canaries |
 //! | `floating_ips` | takes and hands over floating IPs, with the announcer |
@@ -32,6 +33,7 @@ mod blame;
 mod cli;
 mod cluster;
 mod doctor;
+mod files;
 mod floating_ips;
 #[doc(hidden)]
 pub mod fuzzing;

@@ -4,6 +4,7 @@ pub(crate) mod dns;
 mod policy_cluster;
 pub(crate) mod questions;
 pub(crate) mod refusals;
+pub(crate) mod served;
 pub(crate) mod wait;
 
 use std::{
@@ -24,7 +25,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use self::{dns::Dns, refusals::Refusals};
+use self::{dns::Dns, refusals::Refusals, served::Served};
 use crate::{
     auth_failures::AuthFailures,
     background::Tasks,
@@ -97,6 +98,7 @@ pub(crate) struct Node {
     pub(crate) refusals: Refusals,
     pub(crate) traffic: Arc<Traffic>,
     pub(crate) backups: BackupStatus,
+    pub(crate) served: Mutex<Served>,
     pub(crate) floating: Arc<FloatingIps>,
     /// `None` once the node drains.
     pub(crate) gateway: Mutex<Option<Gateway>>,
@@ -192,6 +194,9 @@ impl Node {
     pub(crate) fn ready(&self) -> Result<(), String> {
         if self.phase() == Phase::Draining {
             return Err("the node is draining".to_owned());
+        }
+        if matches!(*self.served.lock(), Served::Starting) {
+            return Err("the node has just started, and applies its files".to_owned());
         }
         match self.member.get() {
             None if matches!(self.settings.bootstrap, Bootstrap::None) => {

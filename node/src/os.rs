@@ -1,5 +1,6 @@
 //! The resources that the node gets from the operating system.
 
+pub(crate) mod context;
 pub(crate) mod data_dir;
 pub(crate) mod descriptors;
 pub(crate) mod disk;

@@ -22,11 +22,13 @@ use tokio::{
 use self::member::MemberParts;
 use crate::{
     admin,
+    background::restarted,
     cluster::member::first_reason,
     doctor::Doctor,
+    files::{Files, serve},
     floating_ips,
     identity::NodeIdentity,
-    node::{Node, Phase},
+    node::{Node, Phase, served::Served},
     notify::Notifier,
     os::{data_dir, descriptors::Descriptors, disk, shutdown_signal},
     rollout::Rollouts,
@@ -58,8 +60,14 @@ struct Runner {
     rollouts: Arc<Rollouts>,
 }
 
-/// Runs a node until it receives a signal to stop. Its parts add their metrics to `registry`.
-pub(crate) async fn run(settings: Settings, catalog: Catalog, registry: Registry) -> anyhow::Result<()> {
+/// Runs a node until it receives a signal to stop. Its parts add their metrics to `registry`. With
+/// `files`, the node follows them.
+pub(crate) async fn run(
+    settings: Settings,
+    catalog: Catalog,
+    registry: Registry,
+    files: Option<Files>,
+) -> anyhow::Result<()> {
     let hangups = signal(SignalKind::hangup()).context("handle SIGHUP")?;
     let descriptors = Descriptors::claim();
     descriptors.warn_if_too_few(settings.limits.connections_max);
@@ -68,8 +76,15 @@ pub(crate) async fn run(settings: Settings, catalog: Catalog, registry: Registry
     let identity = NodeIdentity::load(&settings.data)?;
     let opened = start::open_storage(&settings, &catalog, descriptors, identity.as_ref()).await?;
     let ControlFlow::Continue(storage) = opened else { return Ok(()) };
+    if let Some(files) = &files {
+        files.check_cluster(&storage.cluster().borrow())?;
+    }
+    let served = if files.is_some() { Served::Starting } else { Served::No };
     let (runner, collector) =
-        start::start(settings, catalog, registry, descriptors, storage, identity).await?;
+        start::start(settings, catalog, registry, descriptors, storage, identity, served).await?;
+    if let Some(files) = files {
+        runner.node.tasks.spawn(restarted(&(runner.node.clone(), files), serve::run));
+    }
     runner.node.tasks.spawn(hangup::follow(runner.node.clone(), hangups));
     // Sending blocks while systemd does not read its socket.
     tokio::task::spawn_blocking(|| {

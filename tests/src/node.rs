@@ -78,6 +78,8 @@ pub struct Node {
     /// The words before the path of `gwnode` in its command, such as `nsenter` with its options. That
     /// program must replace itself with the node, so that signals reach the node.
     pub prefix: Vec<String>,
+    /// The command of `gwnode`, with its own options. Changes take effect at the next start.
+    pub subcommand: Vec<String>,
     listens: SocketAddr,
     child: Option<Child>,
     pid: Arc<AtomicU32>,
@@ -104,6 +106,7 @@ impl Node {
             program,
             workers: 1,
             prefix: Vec::new(),
+            subcommand: vec!["run".to_owned()],
             listens,
             child: None,
             pid,
@@ -153,8 +156,8 @@ impl Node {
         let log = File::options().create(true).append(true).open(self.log()).expect("the log can be written");
         let child = self
             .command()
+            .args(&self.subcommand)
             .args([
-                "run",
                 "--promote-after",
                 "200ms",
                 "--workers",

@@ -73,12 +73,8 @@ fn format_unprotected(verb: &str, unprotected: &[Unprotected]) -> String {
 }
 
 /// Says in one line which requests lose which policies.
-pub(super) fn describe_loss(Unprotected { from, to, policies, share, examples }: &Unprotected) -> String {
-    let noun = if policies.len() == 1 { "policy" } else { "policies" };
-    let policies = join(policies.iter().map(Name::to_string), ", ");
-    let (share, example) = (format::share(*share), format_example(examples));
-    let routes = if from == to { from.to_string() } else { format!("{from} -> {to}") };
-    format!("{routes} loses the {noun} {policies}: {share} of recent requests{example}")
+pub(super) fn describe_loss(loss: &Unprotected) -> String {
+    format!("{loss}: {} of recent requests{}", format::share(loss.share), format_example(&loss.examples))
 }
 
 /// Formats the most frequent request as the end of a line.

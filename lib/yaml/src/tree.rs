@@ -1,6 +1,6 @@
 //! Builds a tree from the events of the parser, and enforces the limits for untrusted input.
 
-use std::{borrow::Cow, collections::HashMap, rc::Rc};
+use std::{borrow::Cow, collections::HashMap, sync::Arc};
 
 use granit_parser::{ErrorKind as ScanErrorKind, Event, Marker, Parser, ScalarStyle, Span, Tag, options};
 use serde::de::Error as _;
@@ -53,13 +53,13 @@ impl Node {
 #[derive(Clone)]
 pub enum Content {
     /// A scalar whose type follows from its text, such as `5` or `true`.
-    Plain(Rc<str>),
+    Plain(Arc<str>),
     /// A scalar that is always a string.
-    String(Rc<str>),
+    String(Arc<str>),
     /// The items of a list.
-    List(Rc<[Node]>),
+    List(Arc<[Node]>),
     /// Keys and values alternate.
-    Map(Rc<[Node]>),
+    Map(Arc<[Node]>),
 }
 
 /// Parses a text with at most one document. An empty text is null.
@@ -178,7 +178,7 @@ impl Builder {
                 // The parser writes `~` for an omitted value.
                 let text =
                     if matches!(style, ScalarStyle::Plain { implicit: true, .. }) { "" } else { &*text };
-                let content = if is_plain { Content::Plain } else { Content::String }(Rc::from(text));
+                let content = if is_plain { Content::Plain } else { Content::String }(Arc::from(text));
                 self.attach(Node { position, content }, Size { values: 1, depth: 0 }, anchor);
             }
             Event::Alias { anchor_id: anchor, .. } => {
@@ -218,7 +218,7 @@ impl Builder {
         if self.open.len() + added > DEPTH_MAX { Err(too_deep()) } else { Ok(()) }
     }
 
-    fn close(&mut self, content: fn(Rc<[Node]>) -> Content) {
+    fn close(&mut self, content: fn(Arc<[Node]>) -> Content) {
         if let Some(OpenCollection { position, anchor, children, size }) = self.open.pop() {
             self.attach(Node { position, content: content(children.into()) }, size, anchor);
         }

@@ -67,6 +67,8 @@ pub fn document(paths: &[String], options: &ValueOptions) -> Result<(Option<Stri
             "write `!value {name}` or `!sub \"${{{name}}}\"` in a document, or correct the name"
         )));
     }
+    // A missing version is reported at the start of the first file.
+    merger.origins.by_path.entry("version".to_owned()).or_default();
     Ok((Some(Value::Object(merger.document).to_string()), merger.origins))
 }
 

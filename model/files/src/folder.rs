@@ -11,7 +11,7 @@ const DEPTH_MAX: usize = 16;
 
 /// Returns the documents in a directory and its subdirectories. Any other path is returned as it
 /// is. Files with doubtful names are added to `problems`.
-pub(crate) fn files(path: &str, problems: &mut Vec<String>) -> Result<Vec<String>, Error> {
+pub fn files(path: &str, problems: &mut Vec<String>) -> Result<Vec<String>, Error> {
     if path == "-" || !Path::new(path).is_dir() {
         return Ok(vec![path.to_owned()]);
     }

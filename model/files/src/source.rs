@@ -1,6 +1,6 @@
 //! The text of one document, and the lines of its values.
 
-use std::cell::OnceCell;
+use std::sync::OnceLock;
 
 use model::document::DOCUMENT_BYTES_MAX;
 use serde_json::Value;
@@ -17,7 +17,7 @@ pub struct Source {
     offset: usize,
     text: String,
     /// Only built when it is needed, such as for the line of an error.
-    outline: OnceCell<Option<Outline>>,
+    outline: OnceLock<Option<Outline>>,
 }
 
 impl Source {
@@ -28,7 +28,7 @@ impl Source {
     }
 
     fn new(name: &str, offset: usize, text: &str) -> Self {
-        Self { name: name.to_owned(), offset, text: text.to_owned(), outline: OnceCell::new() }
+        Self { name: name.to_owned(), offset, text: text.to_owned(), outline: OnceLock::new() }
     }
 
     /// Parses the text as YAML or JSON without tags.

@@ -15,7 +15,7 @@ const VALUE_TAG: &str = "!value";
 pub(crate) const TAGS: [&str; 2] = [VALUE_TAG, "!sub"];
 
 /// The options that supply values. The command must also have the option `file`.
-#[derive(Debug, Default, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub struct ValueOptions {
     /// YAML file with values for the tags `!value` and `!sub`. Repeat it for several: later files
     /// win.
@@ -24,6 +24,13 @@ pub struct ValueOptions {
     /// One value: a text, an integer or a boolean. It wins over --values. Repeat it for several.
     #[arg(long, value_name = "NAME=VALUE", requires = "file")]
     pub(crate) value: Vec<String>,
+}
+
+impl ValueOptions {
+    /// Returns the paths of the files with values.
+    pub fn files(&self) -> &[String] {
+        &self.values
+    }
 }
 
 /// The values by name.

@@ -60,6 +60,7 @@ problems! {
     NodeDown "A member has not been heard for 10 seconds.";
     DiskFault "The disk of a member hangs, fails, or was rolled back.";
     ConfigStuck "A node does not use the newest config, or the config uses a removed feature.";
+    FileBroken "The last save of the files of `gwnode serve` has errors.";
     FloatingIpDown "No node can hold a floating IP, or another machine answers for it.";
     NameUnresolved "The DNS name of a target has no address, or the name server fails.";
     TargetsOut "Targets of an upstream are ejected or unhealthy, or their requests fail.";

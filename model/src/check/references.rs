@@ -169,6 +169,22 @@ pub(crate) fn references_of(
     targets
 }
 
+/// Returns the references to objects that documents can't contain, such as secrets. Each `field` is
+/// the whole path, such as `policies.hooks.secrets[0]`.
+pub fn outside_references(config: &Config, catalog: &dyn PolicyCatalog) -> Vec<Reference> {
+    let mut found = Vec::new();
+    let of_policy = |policy: &Policy| policy_references(policy, catalog, &BTreeSet::new());
+    for kind in Kind::ALL {
+        for_each_reference(config, kind, None, &of_policy, |name, references| {
+            for reference in references.into_iter().filter(|reference| !reference.kind.is_in_documents()) {
+                let field = format!("{}.{name}.{}", kind.plural(), reference.field);
+                found.push(Reference { field, ..reference });
+            }
+        });
+    }
+    found
+}
+
 /// Returns the upstreams that sinks use, and no other object.
 pub fn upstreams_only_for_sinks(config: &Config, catalog: &dyn PolicyCatalog) -> BTreeSet<Name> {
     let mut upstreams: BTreeSet<Name> =
@@ -225,7 +241,7 @@ pub(super) fn check(
     let mut missing = 0;
     for (kind, name) in &put {
         for_each_reference(after, *kind, Some(name), &of_policy, |name, references| {
-            for Reference { field, kind: of, name: target } in references {
+            for Reference { field, kind: of, name: target, .. } in references {
                 if after.get(of, &target).is_none() {
                     violations.set_object(*kind, name);
                     missing += 1;
@@ -244,7 +260,7 @@ pub(super) fn check(
             if put.contains(&(kind, name)) {
                 return;
             }
-            for Reference { field, kind: of, name: target } in references {
+            for Reference { field, kind: of, name: target, .. } in references {
                 if deleted.contains(&(of, target.clone())) {
                     violations.set_object(of, &target);
                     let user = format!("{}.{name}.{field}", kind.plural());

@@ -31,6 +31,7 @@ const TITLES = {
   NodeDown: (id) => `${nodeName(id)} is down`,
   DiskFault: (id) => `${nodeName(id)} can't store changes`,
   ConfigStuck: (path) => path ? `${path} uses a removed feature` : "A node serves an old config",
+  FileBroken: (name) => `${name} has errors`,
   FloatingIpDown: (name) => `Floating IP ${name} is at risk`,
   NameUnresolved: (name) => `DNS lookups fail: ${name}`,
   TargetsOut: (name) => `Upstream ${name} has unavailable targets`,

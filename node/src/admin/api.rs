@@ -52,7 +52,7 @@ use http::StatusCode;
 use model::api::{CheckLiveness, CheckReadiness, GetOpenApi, Items, ListPolicyTypes, ProbeResult};
 use serde_json::Value;
 
-pub(crate) use self::guard::add_responders;
+pub(crate) use self::{guard::add_responders, violations::all as document_violations, write::write_served};
 use crate::{
     admin::server::{Answer, Call, Endpoint, Refusal, Reply, reply},
     node::Node,

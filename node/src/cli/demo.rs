@@ -1,7 +1,6 @@
 //! `gwnode demo`: runs three nodes on this machine, each in its own process, with two origins, some
 //! routes and an API key.
 
-mod context;
 mod greeter;
 mod visitors;
 
@@ -30,10 +29,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tempfile::TempDir;
 
-use self::context::Installed;
 use crate::{
     cli::{local, origin, terminal},
-    os::data_dir,
+    os::{context::Installed, data_dir},
 };
 
 const NODES: u16 = 3;
@@ -211,7 +209,7 @@ async fn run_steps(nodes: &[Node], dir: &Path) -> anyhow::Result<()> {
     let what = || format!("read {}, which the demo's first run in this directory wrote", file.display());
     let text = std::fs::read(&file).with_context(what)?;
     let mut kept: Stored = serde_json::from_slice(&text).with_context(what)?;
-    let installed = Installed::new(kept.context.clone());
+    let installed = contexts::path().and_then(|path| Installed::new(&path, "demo", kept.context.clone()));
     if let Err(error) = &installed {
         terminal::print(format_args!("the context for gwctl was not stored: {error:#}"));
     }

@@ -61,7 +61,7 @@ async fn list_metrics(data: &Path, catalog: Catalog) -> anyhow::Result<Vec<Value
     settings.options.workers = 1;
     let registry = Registry::new();
     tokio::select! {
-        stopped = Box::pin(run::run(settings, catalog, registry.clone())) => {
+        stopped = Box::pin(run::run(settings, catalog, registry.clone(), None)) => {
             stopped?;
             bail!("the node was stopped");
         }

@@ -9,7 +9,10 @@ use model::{
 };
 
 use super::{CheckContext, Doctor, NAMED_MAX};
-use crate::{cluster::member::Member, node::Node};
+use crate::{
+    cluster::member::Member,
+    node::{Node, served::Served},
+};
 
 /// How long a node may take to use a new revision.
 const LAG_MAX: Duration = Duration::from_secs(10);
@@ -64,6 +67,15 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     };
     let clients = "are served with an outdated config by this node";
     vec![FoundProblem::new(ProblemKind::ConfigStuck, "", what, clients, next)]
+}
+
+/// Reports the errors of the files that `gwnode serve` follows.
+pub(super) fn check_served_files(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let Served::Following { name, errors, .. } = &*visit.node.served.lock() else { return Vec::new() };
+    let Some(first) = errors.first() else { return Vec::new() };
+    let what = format!("the last save of {name} is not applied: {first}");
+    let next = "fix this and the other errors that `gwnode serve` has printed";
+    vec![FoundProblem::new(ProblemKind::FileBroken, name, what, "are served with the last good config", next)]
 }
 
 /// Finds the stored objects that use a feature which a release has removed.

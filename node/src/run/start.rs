@@ -32,6 +32,7 @@ use crate::{
         self, Node, Phase,
         dns::{self, Dns},
         refusals::Refusals,
+        served::Served,
     },
     notify::{self, Notifier},
     os::{data_dir, descriptors::Descriptors},
@@ -85,6 +86,7 @@ pub(super) async fn start(
     descriptors: Descriptors,
     storage: Storage,
     identity: Option<NodeIdentity>,
+    served: Served,
 ) -> anyhow::Result<(Arc<Runner>, JoinHandle<()>)> {
     admin::check_operations(&catalog)?;
     admin::register_build_info(&registry).context("metrics of the build")?;
@@ -141,6 +143,7 @@ pub(super) async fn start(
             refusals,
             traffic,
             backups,
+            served: Mutex::new(served),
             floating: Arc::default(),
             dns: Dns::new(gateway.names(), dns_answers),
             gateway: Mutex::new(Some(gateway)),

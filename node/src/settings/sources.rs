@@ -59,6 +59,17 @@ impl RawSettings {
         Ok(self)
     }
 
+    /// True if the user has set this setting.
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.input.contains_key(name)
+    }
+
+    /// Sets a setting, unless the user has set it.
+    pub(crate) fn or(mut self, name: &'static str, value: &str) -> Self {
+        self.input.entry(name).or_insert_with(|| vec![value.to_owned()]);
+        self
+    }
+
     /// Checks the settings. The error lists all invalid settings at once.
     pub(crate) fn check(self) -> anyhow::Result<Settings> {
         let mut reader = Reader { input: self.input, errors: self.errors, ..Reader::default() };

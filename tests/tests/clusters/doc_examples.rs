@@ -1,10 +1,13 @@
-//! A real node accepts the config examples in the docs.
+//! A real node accepts the config examples in the docs, and so does `gwnode check`.
 //!
 //! A block marked `yaml` is a whole config document. Any other YAML is marked `yaml,part`.
 
-use std::{fs, path::Path};
+use std::{fs, path::Path, process::Command};
 
-use phalanx_tests::gwctl::{Gwctl, formed};
+use phalanx_tests::{
+    gwctl::{Gwctl, formed},
+    gwnode,
+};
 
 /// The root of the repository.
 pub(crate) const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
@@ -49,6 +52,16 @@ fn plan(gwctl: &Gwctl, document: &str, may_lack: &[&str]) -> Result<(), String> 
     }
 }
 
+/// Plans a whole document, and fails if `gwnode check` comes to another result.
+fn plan_and_check(gwctl: &Gwctl, document: &str, may_lack: &[&str]) -> Result<(), String> {
+    let file = gwctl.contexts.with_file_name("example.yaml");
+    fs::write(&file, document).unwrap();
+    let checked = Command::new(gwnode()).args(["check", "-f"]).arg(&file).output().unwrap();
+    let planned = plan(gwctl, document, may_lack);
+    assert_eq!(checked.status.success(), planned.is_ok(), "{document}\n{checked:?}\n{planned:?}");
+    planned
+}
+
 /// Checks a block. Returns `None` if the block contains no config.
 fn check(gwctl: &Gwctl, block: &Block<'_>) -> Option<Result<(), String>> {
     /// The objects that a document can't contain, because commands store them.
@@ -64,7 +77,7 @@ fn check(gwctl: &Gwctl, block: &Block<'_>) -> Option<Result<(), String>> {
     // `!value` needs other files.
     let is_config = !["\n  - name:", "…", "!value "].iter().any(|mark| text.contains(mark));
     match block.language {
-        "yaml" if has_version => Some(plan(gwctl, text, &STORED)),
+        "yaml" if has_version => Some(plan_and_check(gwctl, text, &STORED)),
         "yaml" => Some(Err("begin the block with `version: 1`, or mark it `yaml,part`".to_owned())),
         "yaml,part" if is_config && has_version => Some(plan(gwctl, text, &ANY)),
         "yaml,part" if is_config && KINDS.iter().any(|kind| text.starts_with(kind)) => {

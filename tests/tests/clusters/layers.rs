@@ -94,6 +94,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "backup-keys",
             "base",
             "cluster-proto",
+            "config-files",
             "floating",
             "gateway",
             "journal",

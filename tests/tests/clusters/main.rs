@@ -65,6 +65,7 @@ mod scenarios;
 mod sdks;
 mod secrets;
 mod security;
+mod serve;
 mod sinks;
 mod stolen_node;
 mod taps;

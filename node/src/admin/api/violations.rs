@@ -9,7 +9,7 @@ use crate::cluster::admission;
 
 /// Returns the parse violations of `document` in `found`, plus the violations that its objects
 /// would cause in `config`. Follow-up errors of the parse violations are omitted.
-pub(super) fn all(
+pub(crate) fn all(
     catalog: &Catalog,
     config: &Config,
     document: &Document,

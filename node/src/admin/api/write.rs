@@ -8,6 +8,7 @@ use http::{HeaderMap, StatusCode, header};
 use model::{
     Kind, Name, NodeId, Op, Outcome, Policy, Revision, Violation,
     api::{CommonParameters, WaitFor, WriteResult},
+    cluster::Role,
     event::{self, Action},
     revocation::REVOCATION_WAIT,
 };
@@ -18,7 +19,7 @@ use super::{
     history, reroutes, warnings,
 };
 use crate::{
-    admin::server::{Context, Refusal},
+    admin::server::{Caller, Context, Refusal},
     cluster::member::Member,
     node::{
         Node,
@@ -35,6 +36,8 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 const CONFIRM_WITHIN_MAX: Duration = Duration::from_secs(3_600);
 /// The longest idempotency key, in bytes.
 const KEY_BYTES_MAX: usize = 128;
+/// The request that the history names for a save of served files.
+const SERVE_REQUEST: &str = "gwnode serve";
 
 /// The options of a write, from its query and headers.
 #[derive(Clone)]
@@ -144,6 +147,21 @@ pub(crate) async fn change(
     make(node, call, Edit { ops, expect, base, ..Edit::default() }).await
 }
 
+/// Makes a change for a save of the files that `gwnode serve` follows, and waits until it is installed.
+pub(crate) async fn write_served(
+    node: &Arc<Node>,
+    ops: Vec<Op>,
+    base: Revision,
+) -> Result<WriteResult, Refusal> {
+    let call = Context {
+        caller: Caller::new("serve", Role::Admin),
+        common: CommonParameters { wait: Some(WaitFor::All), ..CommonParameters::default() },
+        headers: HeaderMap::new(),
+        action: Action::of_cluster(SERVE_REQUEST, String::new()),
+    };
+    crate::admin::poll_blocking(Box::pin(change(node, &call, ops, Vec::new(), Some(base)))).await
+}
+
 /// Like [`change`], but takes an edit and fills in its remaining fields from the request.
 pub(crate) async fn make(node: &Arc<Node>, call: &Context, edit: Edit) -> Result<WriteResult, Refusal> {
     let (before, ops) =
@@ -172,6 +190,9 @@ async fn propose(node: &Arc<Node>, call: &Context, edit: Edit) -> Result<WriteRe
         Box::pin(guard::prepare(node, member, call, &edit.ops, options.timeout)).await?;
     let has_guard = guard.is_some();
     let mut warnings = warnings::missing_listeners(&node.settings, &edit.ops);
+    if call.action.request != SERVE_REQUEST {
+        warnings.extend(node.served.lock().overwrite_warning(&edit.ops));
+    }
     // With a first node, that node has found these warnings.
     let routing_ops = if checked_warnings.is_none() { warnings::routing_ops(&edit.ops) } else { Vec::new() };
     warnings.extend(checked_warnings.unwrap_or_default());

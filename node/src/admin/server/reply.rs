@@ -63,6 +63,11 @@ impl Refusal {
         Self { violations, ..Self::new(StatusCode::UNPROCESSABLE_ENTITY, "invalid", detail) }
     }
 
+    /// Returns the violations, or the reason if the request was refused for something else.
+    pub(crate) fn into_violations(self) -> Result<Vec<Violation>, String> {
+        if self.violations.is_empty() { Err(self.detail) } else { Ok(self.violations) }
+    }
+
     /// True for a conflict with a concurrent config change.
     pub(crate) fn is_conflict(&self) -> bool {
         self.status == StatusCode::CONFLICT && self.code == "conflict"

@@ -1,0 +1,34 @@
+//! `gwnode check`: prints the errors and warnings of files, without a cluster.
+
+use std::process::ExitCode;
+
+use gateway::Catalog;
+use serde_json::json;
+
+use crate::{cli::terminal::print, files::Files};
+
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+pub(super) enum Format {
+    Text,
+    Json,
+}
+
+/// Returns the exit code 1 if the files have errors.
+pub(super) fn run(files: &Files, format: Format, catalog: &Catalog) -> ExitCode {
+    let report = panics::with_stack("check", panics::STACK_BYTES, || files.check(catalog));
+    match format {
+        Format::Json => print(format_args!("{:#}", json!(report))),
+        Format::Text => {
+            report.errors.iter().for_each(|error| print(format_args!("error: {error}")));
+            report.warnings.iter().for_each(|warning| print(format_args!("warning: {warning}")));
+            for object in &report.must_exist {
+                print(format_args!("must exist in the cluster: {} {}", object.kind, object.name));
+            }
+            if report.errors.is_empty() {
+                let noun = if report.objects == 1 { "object" } else { "objects" };
+                print(format_args!("No errors in {} {noun}", report.objects));
+            }
+        }
+    }
+    if report.errors.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}

@@ -1,0 +1,38 @@
+//! Config files without `gwctl`: `gwnode check` checks them offline, and `gwnode serve` applies
+//! each save to a cluster of one node (docs/adr/0136).
+
+pub(crate) mod check;
+mod follow;
+mod ownership;
+pub(crate) mod serve;
+
+use clap::Args;
+use config_files::{Origins, ValueOptions};
+
+/// The files of one document, with the options of `gwctl apply`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Files {
+    /// File, or folder with `.yaml`, `.yml` and `.json` files (subfolders included). Repeat it to
+    /// merge several
+    #[arg(short, long, value_name = "FILE|DIR", required = true)]
+    file: Vec<String>,
+    #[command(flatten)]
+    values: ValueOptions,
+}
+
+impl Files {
+    /// Returns the paths as the user has written them, for messages.
+    fn name(&self) -> String {
+        self.file.join(", ")
+    }
+
+    /// Returns the merged document as JSON, or all errors with their files.
+    fn read(&self) -> Result<(String, Origins), Vec<String>> {
+        match config_files::document(&self.file, &self.values) {
+            Ok((text, origins)) => Ok((text.unwrap_or_default(), origins)),
+            Err(error) if !error.lines.is_empty() => Err(error.lines),
+            Err(config_files::Error { text, hint: Some(hint), .. }) => Err(vec![format!("{text}: {hint}")]),
+            Err(error) => Err(vec![error.text]),
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Checks files as an empty cluster would at `apply`. It opens no socket, and writes no file.
+
+use std::collections::BTreeSet;
+
+use gateway::{Catalog, Plan};
+use model::{
+    Config, Kind, Name, Op, Violation,
+    check::outside_references,
+    document::{self, Document},
+};
+use serde::Serialize;
+use serde_json::json;
+
+use super::Files;
+use crate::admin;
+
+/// Stands in for each secret, so that the objects that use it are compiled. It is valid as a key,
+/// a header value and an htpasswd file.
+const STAND_IN: &str = "user:$2y$05$.....................................................";
+
+/// The result of a check.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Report {
+    /// All errors, each with its file and line.
+    pub(crate) errors: Vec<String>,
+    /// The warnings of `apply`. Empty if there are errors.
+    pub(crate) warnings: Vec<String>,
+    /// The objects that the documents name, but can't contain.
+    pub(crate) must_exist: BTreeSet<NamedObject>,
+    /// The number of objects in the documents.
+    pub(crate) objects: usize,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub(crate) struct NamedObject {
+    pub(crate) kind: Kind,
+    pub(crate) name: Name,
+}
+
+impl Files {
+    /// Checks the files with the policy types of `catalog`.
+    pub(crate) fn check(&self, catalog: &Catalog) -> Report {
+        let (text, origins) = match self.read() {
+            Ok(read) => read,
+            Err(errors) => return Report { errors, ..Report::default() },
+        };
+        let (document, found) = Document::read_leniently(&text);
+        let (mut before, mut after) = (Config::default(), Config::default());
+        let ops = document.change(&before, false).ops;
+        apply(&mut after, ops.clone());
+        let references = outside_references(&after, catalog);
+        let must_exist: BTreeSet<NamedObject> =
+            references.iter().map(|to| NamedObject { kind: to.kind, name: to.name.clone() }).collect();
+        let doc = document::canonical(&json!({"value": STAND_IN}));
+        let secrets = must_exist.iter().filter(|object| object.kind == Kind::Secret);
+        let secrets: Vec<Op> = secrets
+            .map(|secret| Op::Put { kind: Kind::Secret, name: secret.name.clone(), doc: doc.clone() })
+            .collect();
+        apply(&mut before, secrets.clone());
+        apply(&mut after, secrets);
+        // A field that has only the name of such an object can be wrong only because of that
+        // object. An expression can have errors of its own.
+        let unchecked: BTreeSet<&str> =
+            references.iter().filter(|to| !to.is_in_expression).map(|to| to.field.as_str()).collect();
+        let is_error =
+            |violation: &Violation| !unchecked.contains(violation.path.as_str()) || found.contains(violation);
+        let violations = admin::document_violations(catalog, &before, &document, found.clone());
+        let errors: Vec<String> = violations
+            .into_iter()
+            .filter(is_error)
+            .map(|violation| origins.locate_error(&violation.to_string()))
+            .collect();
+        let warnings = match errors.is_empty() {
+            true => Plan::new(catalog.clone()).warnings(&after, &ops),
+            false => Vec::new(),
+        };
+        Report { errors, warnings, must_exist, objects: document.objects.len() }
+    }
+}
+
+fn apply(config: &mut Config, ops: Vec<Op>) {
+    config.apply(&model::Change { base: config.revision, ops });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(text: &str) -> Report {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("a.yaml");
+        std::fs::write(&path, text).unwrap();
+        let files = Files { file: vec![path.display().to_string()], values: Default::default() };
+        let mut report = files.check(&policies::standard());
+        let prefix = format!("{}/", folder.path().display());
+        report.errors.iter_mut().for_each(|error| *error = error.replace(&prefix, ""));
+        report
+    }
+
+    #[test]
+    fn every_error_has_its_file_and_line() {
+        let report = check(
+            "upstreams:
+  orders: {targets: [{address: nowhere}]}
+policies:
+  rule: {type: authorize, deny: [{when: 'method =='}]}
+routes:
+  a: {upstream: order}
+  b: {upstream: orders, host: b.example}
+",
+        );
+        let locations: Vec<&str> = report.errors.iter().filter_map(|error| error.split(' ').next()).collect();
+        assert_eq!(
+            locations,
+            ["a.yaml:4:", "a.yaml:6:", "a.yaml:7:", "a.yaml:2:", "a.yaml:1:"],
+            "{report:?}"
+        );
+    }
+
+    #[test]
+    fn objects_that_no_document_can_contain_are_listed_and_are_no_errors() {
+        let report = check(
+            "version: 1
+upstreams:
+  orders: {targets: [{address: 'a.example:443'}], tls: {certificate: client}}
+policies:
+  users: {type: basic, users: {secret: htpasswd}}
+  hooks: {type: signature, format: standard-webhooks, secrets: [hook]}
+  contract: {type: validate, schema: shop}
+  firewall: {type: waf, rules: crs}
+routes:
+  a: {upstream: orders, policies: [users, hooks, contract, firewall]}
+",
+        );
+        assert_eq!(report.errors, [""; 0]);
+        let names: Vec<&str> = report.must_exist.iter().map(|object| object.name.as_str()).collect();
+        assert_eq!(names, ["client", "hook", "htpasswd", "shop", "crs"]);
+    }
+
+    #[test]
+    fn a_missing_secret_hides_no_error_of_its_expression() {
+        let rule = |rest: &str| {
+            let when = format!("secureEquals(path, secret('key')){rest}");
+            check(&format!("version: 1\npolicies: {{p: {{type: authorize, allow: [{{when: \"{when}\"}}]}}}}"))
+        };
+        assert_eq!(rule("").errors, [""; 0]);
+        assert_eq!(rule(" && nothing").errors.len(), 1);
+    }
+}

@@ -1,0 +1,145 @@
+//! `gwnode serve`: a cluster of one node that follows files.
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+use anyhow::{bail, ensure};
+use base::contexts::{self, Context};
+use gateway::{Catalog, Gateway};
+use model::cluster::{Cluster, ClusterChange, Role};
+
+use super::{Files, follow::follow, ownership};
+use crate::{
+    cluster::member::Member,
+    identity::NodeIdentity,
+    node::{Node, served::Served},
+    os::context::Installed,
+    settings::{Bootstrap, RawSettings, Settings},
+    tokens,
+};
+
+/// The target of the log lines of `serve`.
+pub(super) const LOG_TARGET: &str = "serve";
+/// The default of the setting `log`: the lines of `serve`, and all warnings.
+const LOG: &str = "warn,serve=info,openraft=error,openraft::raft::raft_inner=off";
+/// The name of gwctl's context.
+const CONTEXT: &str = "serve";
+/// The label of the context's admin token. Each start replaces the token.
+const TOKEN_LABEL: &str = "serve-context";
+const TOKEN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Checks the settings, with the defaults of `serve`.
+pub(crate) fn settings(given: RawSettings) -> anyhow::Result<Settings> {
+    // No other node can join without an address, so the port need not be open to the network.
+    let given = if given.has("advertise") { given } else { given.or("peer", "127.0.0.1:7000") };
+    let mut settings = given.or("bootstrap", "init").or("log", LOG).check()?;
+    ensure!(
+        settings.bootstrap == Bootstrap::Init,
+        "serve forms a cluster by itself: leave out the setting bootstrap, or use `gwnode run`"
+    );
+    settings.advertise.get_or_insert_with(|| format!("127.0.0.1:{}", settings.peer.port()));
+    Ok(settings)
+}
+
+impl Files {
+    /// Fails if the files can't be followed, or if they have errors at the first start. Later, the
+    /// node has a config that it can serve instead.
+    pub(crate) fn check_before_start(&self, data: &Path, catalog: &Catalog) -> anyhow::Result<()> {
+        let real_data = std::fs::canonicalize(data).or_else(|_| std::path::absolute(data))?;
+        for path in self.file.iter().chain(self.values.files()) {
+            let is_stream = std::fs::metadata(path).is_ok_and(|file| !file.is_file() && !file.is_dir());
+            ensure!(path != "-" && !is_stream, "{path}: serve reads its files again, so it can't use a pipe");
+            let inner =
+                std::fs::canonicalize(path).ok().and_then(|folder| real_data.strip_prefix(folder).ok());
+            ensure!(
+                inner.is_none_or(|inner| inner.iter().any(|name| name.as_encoded_bytes().starts_with(b"."))),
+                "{path}: this folder contains the data directory {}, whose files are no documents. Name the \
+                 files, or choose another directory with --data",
+                data.display()
+            );
+        }
+        if NodeIdentity::load(data)?.is_none() {
+            let errors = self.check(catalog).errors;
+            ensure!(errors.is_empty(), "{} can't be served:\n  {}", self.name(), errors.join("\n  "));
+        }
+        Ok(())
+    }
+
+    /// Fails if the cluster has other members, because the files may be older than its config.
+    pub(crate) fn check_cluster(&self, cluster: &Cluster) -> anyhow::Result<()> {
+        if cluster.nodes.len() > 1 {
+            bail!(
+                "this node is in a cluster of {} nodes, whose config {} must not overwrite. Start it with \
+                 `gwnode run`, and change the config with `gwctl apply`",
+                cluster.nodes.len(),
+                self.name()
+            );
+        }
+        Ok(())
+    }
+}
+
+/// Follows the files from the time that the node leads its cluster, until another node joins.
+pub(crate) async fn run((node, files): (Arc<Node>, Files)) {
+    let can_write = |member: &Arc<Member>| {
+        member.consensus.status().leader.is_some() && member.consensus.cluster().borrow().founding.is_some()
+    };
+    let member = loop {
+        match node.member.get().filter(can_write) {
+            Some(member) => break member,
+            None => tokio::time::sleep(Duration::from_millis(20)).await,
+        }
+    };
+    let context = Box::pin(install_context(&node, &member)).await;
+    match &context {
+        Ok(_) => tracing::info!(target: LOG_TARGET, "gwctl uses this node while it runs (context {CONTEXT})"),
+        Err(error) => tracing::info!(
+            target: LOG_TARGET,
+            "gwctl gets no context ({error:#}). Use `gwctl --socket {}`",
+            node.socket_path().display()
+        ),
+    }
+    Box::pin(follow(&node, &member, &files)).await;
+    *node.served.lock() = Served::No;
+    if let Err(error) = ownership::store(&node.settings.data, &ownership::Objects::new()) {
+        tracing::warn!(%error, "the list of the objects from the files was not cleared");
+    }
+    tracing::warn!(
+        target: LOG_TARGET,
+        "another node has joined, so {} is no longer followed. Change the config with `gwctl apply`, and \
+         start this node with `gwnode run` from now on",
+        files.name()
+    );
+    // The cluster outlives this command.
+    if let Ok(context) = context {
+        context.keep();
+    }
+}
+
+/// Makes this node the current context of gwctl, with a new admin token.
+async fn install_context(node: &Node, member: &Member) -> anyhow::Result<Installed> {
+    let (token, addresses) = (tokens::Admin::generate(), vec![node.settings.admin_advertise.clone()]);
+    let context = Context { addresses, token: token.text(), ca: member.identity.ca_pem() };
+    let installed = Installed::new(&contexts::path()?, CONTEXT, context)?;
+    let cluster = member.consensus.cluster().borrow().clone();
+    let old = cluster.admin_tokens.iter().filter(|(_, old)| old.label == TOKEN_LABEL);
+    let deletions = old.map(|(id, _)| ClusterChange::DeleteAdminToken { id: id.clone() });
+    let stored = token.stored(Role::Admin, TOKEN_LABEL.to_owned(), None);
+    let mut changes = vec![ClusterChange::PutAdminToken { id: token.id.clone(), token: stored }];
+    changes.extend(deletions);
+    for change in changes {
+        member.consensus.cluster_change(change, CONTEXT, None, TOKEN_TIMEOUT).await?;
+    }
+    Ok(installed)
+}
+
+/// Says where the node listens, and what to do next.
+pub(super) fn log_start(node: &Node, files: &Files) {
+    let addresses = |gateway: &Gateway| {
+        let tls = gateway.address_tls().map(|address| format!(" and https://{address}"));
+        format!("http://{}{}", gateway.address(), tls.unwrap_or_default())
+    };
+    if let Ok(addresses) = node.with_gateway(addresses) {
+        tracing::info!(target: LOG_TARGET, "Listening on {addresses}. Each save of {} is applied", files.name());
+        tracing::info!(target: LOG_TARGET, "To open the web console: gwctl console");
+    }
+}

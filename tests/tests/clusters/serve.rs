@@ -1,0 +1,188 @@
+//! `gwnode serve`: a cluster of one node that follows files.
+
+use std::{fs, os::unix::fs::symlink, path::PathBuf};
+
+use phalanx_tests::{Load, Node, gwctl::Gwctl, gwnode, http, until};
+use serde_json::json;
+use tempfile::TempDir;
+
+/// A node that serves `gateway.yaml`.
+struct Served {
+    node: Node,
+    gwctl: Gwctl,
+    file: PathBuf,
+    dir: TempDir,
+}
+
+/// Returns a document with a route for each name, which answers with this status.
+fn routes(routes: &[(&str, u16)]) -> String {
+    let route = |(name, status): &(&str, u16)| {
+        format!("  {name}:\n    match: [{{path: {{exact: /{name}}}}}]\n    respond: {{status: {status}}}\n")
+    };
+    format!("version: 1\nroutes:\n{}", routes.iter().map(route).collect::<String>())
+}
+
+impl Served {
+    fn new(text: &str) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let (gwctl, file) = (Gwctl::new(dir.path()), dir.path().join("gateway.yaml"));
+        let mut node = Node::new(&gwnode(), dir.path().join("data"), None);
+        node.subcommand = vec!["serve".to_owned(), "-f".to_owned(), file.display().to_string()];
+        node.environment.insert("PHALANX_CONTEXT".to_owned(), gwctl.contexts.display().to_string());
+        fs::write(&file, text).unwrap();
+        Self { node, gwctl, file, dir }
+    }
+
+    fn started(text: &str) -> Self {
+        let mut served = Self::new(text);
+        served.start();
+        served
+    }
+
+    fn start(&mut self) {
+        self.node.start();
+        until("the node is ready", || self.node.admin.is_ready().then_some(()));
+    }
+
+    fn status(&self, path: &str) -> u16 {
+        http::get(self.node.proxy, path, &[]).unwrap().status
+    }
+
+    fn wait_for(&self, path: &str, status: u16) {
+        until("the save is applied", || (self.status(path) == status).then_some(()));
+    }
+
+    fn wait_for_log(&self, text: &str) {
+        until(text, || self.node.log_text().contains(text).then_some(()));
+    }
+}
+
+#[test]
+fn saves_are_applied_without_a_failed_request_and_keep_the_objects_of_gwctl() {
+    let mut served = Served::started(&routes(&[("a", 200), ("b", 200)]));
+    assert_eq!(served.status("/b"), 200, "a ready node has applied its file");
+    let load = Load::start(&[served.node.proxy], 1, 100, "/a");
+    let own = "{match: [{path: {exact: /own}}], respond: {status: 200}}";
+    let added = served.gwctl.feed("route add own -f -", own);
+    assert!(added.code == 0 && !added.err.contains("overwrite"), "{added:?}");
+    let changed = served.gwctl.run("route set b --set respond.status=202");
+    assert!(changed.err.contains("the next save or restart will overwrite"), "{changed:?}");
+
+    // An editor that replaces the file.
+    let temporary = served.dir.path().join("new");
+    fs::write(&temporary, routes(&[("a", 200), ("c", 200)])).unwrap();
+    fs::rename(&temporary, &served.file).unwrap();
+    served.wait_for("/c", 200);
+    assert_eq!((served.status("/b"), served.status("/own")), (404, 200));
+    served.wait_for_log("create route c, delete route b");
+    load.stop_without_failure();
+
+    // The node remembers what came from the file, and makes no revision without a change.
+    let revision = served.node.admin.routes().0;
+    served.node.stop();
+    served.gwctl.fails("route list", 2, "no context");
+    served.start();
+    assert_eq!(served.node.admin.routes().0, revision);
+    served.node.stop();
+    fs::write(&served.file, routes(&[("a", 200)])).unwrap();
+    served.start();
+    assert_eq!((served.status("/c"), served.status("/own")), (404, 200));
+    served.gwctl.must("route list");
+}
+
+#[test]
+fn the_links_of_a_config_map_are_followed() {
+    let mut served = Served::new("");
+    let folder = served.dir.path().join("map");
+    let publish = |version: &str, status| {
+        fs::create_dir_all(folder.join(version)).unwrap();
+        fs::write(folder.join(version).join("a.yaml"), routes(&[("a", status)])).unwrap();
+        symlink(version, folder.join("..new")).unwrap();
+        fs::rename(folder.join("..new"), folder.join("..data")).unwrap();
+    };
+    publish("..1", 200);
+    symlink("..data/a.yaml", folder.join("a.yaml")).unwrap();
+    served.node.subcommand[2] = folder.display().to_string();
+    served.start();
+    publish("..2", 202);
+    served.wait_for("/a", 202);
+}
+
+#[test]
+fn a_broken_file_ends_only_the_first_start() {
+    let broken = "version: 1\nroutes:\n  a:\n    upstream: missing\n";
+    let mut served = Served::new(broken);
+    assert_eq!(served.node.run_until_exit().code(), Some(1));
+    served.wait_for_log("gateway.yaml:4: routes.a.upstream: there is no upstream missing");
+
+    fs::write(&served.file, routes(&[("a", 200)])).unwrap();
+    served.start();
+    let saves = [(Some(broken), "gateway.yaml:4"), (Some(""), "empty"), (Some("version: 1"), "no objects")];
+    for (text, problem) in saves.into_iter().chain([(None, "No such file")]) {
+        text.map_or_else(|| fs::remove_file(&served.file), |text| fs::write(&served.file, text)).unwrap();
+        until(problem, || served.gwctl.run("doctor -o json").out.contains(problem).then_some(()));
+        assert_eq!(served.status("/a"), 200, "{problem}");
+    }
+    served.node.kill();
+    served.start();
+    assert_eq!(served.status("/a"), 200);
+    fs::write(&served.file, routes(&[("a", 202)])).unwrap();
+    served.wait_for("/a", 202);
+    until("the problem ends", || (!served.gwctl.run("doctor").out.contains("gateway.yaml")).then_some(()));
+}
+
+#[test]
+fn a_file_waits_for_its_secret() {
+    let policy = "    policies: [hook]\npolicies: {hook: {type: signature, format: github, secrets: [key]}}";
+    let served = Served::started(&(routes(&[("a", 200)]) + policy));
+    served.wait_for_log("gwctl secret set key");
+    assert_eq!(served.gwctl.feed("secret set key", "0123456789abcdef0123456789abcdef").code, 0);
+    served.wait_for("/a", 401);
+}
+
+#[test]
+fn a_consumer_with_keys_is_only_disabled() {
+    let base = routes(&[("a", 200)]) + "    policies: [keys]\npolicies: {keys: {type: api-key}}\n";
+    let whole = format!("{base}groups: {{gold: {{}}}}\nconsumers: {{acme: {{groups: [gold]}}, idle: {{}}}}");
+    let served = Served::started(&whole);
+    let key = served.gwctl.json("key create --consumer acme")["key"].as_str().unwrap().to_owned();
+    let wait_for = |status| {
+        let answer = || http::get(served.node.proxy, "/a", &[("x-api-key", &key)]).unwrap();
+        until("the key has its status", || (answer().status == status).then_some(()));
+    };
+    wait_for(200);
+    fs::write(&served.file, &base).unwrap();
+    served.wait_for_log("consumer acme is no longer in");
+    wait_for(403);
+    served.gwctl.fails("consumer get idle", 3, "idle");
+    fs::write(&served.file, &whole).unwrap();
+    wait_for(200);
+}
+
+#[test]
+fn a_cluster_that_has_grown_no_longer_follows_the_file() {
+    let mut served = Served::started(&routes(&[("a", 200)]));
+    let mut other = Node::new(&gwnode(), served.dir.path().join("other"), None);
+    other.start();
+    let token = served.node.admin.must("POST", "/v1/cluster/tokens", &json!({}));
+    let request = json!({"address": served.node.peer.to_string(), "token": token["token"]});
+    other.admin.must("POST", "/v1/cluster/join", &request);
+    served.wait_for_log("is no longer followed");
+
+    fs::write(&served.file, routes(&[("a", 202)])).unwrap();
+    served.node.stop();
+    assert_eq!(served.node.run_until_exit().code(), Some(1));
+    served.wait_for_log("Start it with `gwnode run`");
+    served.node.subcommand = vec!["run".to_owned()];
+    served.start();
+    assert_eq!(served.status("/a"), 200);
+    served.gwctl.must("route list");
+}
+
+#[test]
+fn a_folder_with_the_data_directory_is_refused() {
+    let mut served = Served::new(&routes(&[("a", 200)]));
+    served.node.subcommand[2] = served.dir.path().display().to_string();
+    assert_eq!(served.node.run_until_exit().code(), Some(1));
+    served.wait_for_log("contains the data directory");
+}
