@@ -126,7 +126,7 @@ fn probe<'p>(plan: &'p Plan, way: &'p Way<'p>, target_path: &str) -> Vec<Probe<'
     let mut hosts = hosts_to_examine(&plan.config, way.spec);
     hosts.retain(|host| route.hosts().any(|own| host_matches(own, host)));
     let probes = hosts.into_iter().filter_map(|host| {
-        // Some value fits a regular expression, so such a match is assumed to get the request.
+        // If no value was found for a condition, the match is assumed to get the request.
         let method = methods.iter().find(|&method| {
             conditions.as_ref().is_none_or(|(headers, query, arrival)| {
                 let head = Head { method, host, path: &path, query: Some(query), headers, arrival: *arrival };

@@ -17,6 +17,7 @@ use model::{
     requirement::Share,
     route::{Listener, Match, PathMatch, Scheme, ValueMatch},
 };
+use regex_syntax::hir::{Class, Hir, HirKind};
 
 use crate::plan::required::{self, ways::translate};
 
@@ -26,6 +27,8 @@ const ANY_HOST: &str = "any.invalid";
 pub(in crate::plan) const ANY_VALUE: &str = "1";
 /// The maximum number of (route, share of a requirement) pairs that get requests.
 const SHARES_MAX: usize = 10_000;
+/// The maximum size of the text for a repetition in a regular expression.
+const EXAMPLE_BYTES_MAX: usize = 1_024;
 
 /// Calls `visit` with requests for each match of each touched route, old and new. Their weight is 0.
 pub(super) fn for_each(before: &Config, after: &Config, mut visit: impl FnMut(&RecentRequest)) {
@@ -102,14 +105,14 @@ pub(in crate::plan) fn example_host(pattern: &str) -> String {
     if pattern.is_empty() { ANY_HOST.to_owned() } else { pattern.replace('*', "any").to_ascii_lowercase() }
 }
 
-/// Returns paths that meet a condition. There are none for a regular expression.
+/// Returns paths that meet a condition.
 fn matching_paths(condition: Option<&PathMatch>) -> Vec<String> {
     match condition {
         None => paths_with_prefix(""),
         Some(PathMatch::Prefix(prefix)) => paths_with_prefix(prefix),
         Some(PathMatch::Exact(path)) => vec![path.clone()],
         Some(PathMatch::Template(template)) => Vec::from_iter(translate("", template, template)),
-        Some(PathMatch::Regex(_)) => Vec::new(),
+        Some(PathMatch::Regex(regex)) => Vec::from_iter(matching_text(regex)),
     }
 }
 
@@ -119,8 +122,8 @@ pub(in crate::plan) fn paths_with_prefix(prefix: &str) -> Vec<String> {
     vec![if prefix.is_empty() { "/" } else { prefix }.to_owned(), format!("{prefix}/{ANY_VALUE}")]
 }
 
-/// Returns headers, a query and a connection that meet the conditions of a match, or `None` if a
-/// condition is a regular expression.
+/// Returns headers, a query and a connection that meet the conditions of a match, or `None` if no
+/// value is found.
 pub(in crate::plan) fn meet_conditions(matcher: &Match) -> Option<(HeaderMap, String, Arrival)> {
     let mut headers = HeaderMap::new();
     for (name, condition) in &matcher.headers {
@@ -133,7 +136,7 @@ pub(in crate::plan) fn meet_conditions(matcher: &Match) -> Option<(HeaderMap, St
     for (name, condition) in &matcher.query {
         pairs.extend(
             matching_value(condition)?
-                .map(|value| format!("{}={}", encode_component(name), encode_component(value))),
+                .map(|value| format!("{}={}", encode_component(name), encode_component(&value))),
         );
     }
     let is_plain = matcher.scheme == Some(Scheme::Http);
@@ -146,11 +149,39 @@ pub(in crate::plan) fn meet_conditions(matcher: &Match) -> Option<(HeaderMap, St
     Some((headers, pairs.join("&"), arrival))
 }
 
-/// Returns `Some(None)` if the value must be absent, and `None` for a regular expression.
-fn matching_value(condition: &ValueMatch) -> Option<Option<&str>> {
+/// Returns `Some(None)` if the value must be absent, and `None` if no value is found.
+fn matching_value(condition: &ValueMatch) -> Option<Option<String>> {
     match condition {
-        ValueMatch::Exact(value) => Some(Some(value.as_str())),
-        ValueMatch::Present(is_present) => Some(is_present.then_some(ANY_VALUE)),
-        ValueMatch::Regex(_) => None,
+        ValueMatch::Exact(value) => Some(Some(value.clone())),
+        ValueMatch::Present(is_present) => Some(is_present.then(|| ANY_VALUE.to_owned())),
+        ValueMatch::Regex(regex) => matching_text(regex).map(Some),
+    }
+}
+
+/// Returns a short text that a regular expression matches, apart from assertions such as `\b`.
+fn matching_text(regex: &str) -> Option<String> {
+    example(&regex_syntax::parse(regex).ok()?)
+}
+
+fn example(hir: &Hir) -> Option<String> {
+    match hir.kind() {
+        HirKind::Empty | HirKind::Look(_) => Some(String::new()),
+        HirKind::Literal(literal) => String::from_utf8(literal.0.to_vec()).ok(),
+        HirKind::Class(class) => {
+            let contains = |byte: &u8| match class {
+                Class::Unicode(set) => {
+                    set.iter().any(|one| (one.start()..=one.end()).contains(&char::from(*byte)))
+                }
+                Class::Bytes(set) => set.iter().any(|one| (one.start()..=one.end()).contains(byte)),
+            };
+            (b'a'..=b'z').chain(b'!'..=b'~').find(contains).map(|byte| char::from(byte).to_string())
+        }
+        HirKind::Repetition(repetition) => {
+            let (text, count) = (example(&repetition.sub)?, repetition.min.max(1) as usize);
+            (text.len().saturating_mul(count) <= EXAMPLE_BYTES_MAX).then(|| text.repeat(count))
+        }
+        HirKind::Capture(capture) => example(&capture.sub),
+        HirKind::Concat(parts) => parts.iter().map(example).collect(),
+        HirKind::Alternation(choices) => choices.iter().find_map(example),
     }
 }

@@ -123,3 +123,13 @@ fn requirements_count_for_each_request() {
     required["requirements"]["admin"]["for"] = json!(["*/admin"]);
     assert_eq!(unprotected(&required, &open), ["all all keys GET any.invalid/admin"]);
 }
+
+#[test]
+fn a_route_with_regular_expressions_is_found_without_traffic() {
+    let matcher =
+        json!({"path": {"regex": r"^/(v1|v2)/\d{2}/[^/]*$"}, "headers": {"x-a": {"regex": "[A-Z]+"}}});
+    let document = |policies: &[&str]| {
+        with_keys(json!({"pay": {"match": [matcher], "policies": policies, "respond": {"status": 200}}}))
+    };
+    assert_eq!(unprotected(&document(&["keys"]), &document(&[])), ["pay pay keys GET any.invalid/v1/00/a"]);
+}
