@@ -1,28 +1,31 @@
-//! Runs the commands of `docs/start/cluster.md` and `config.md` in a shell, as a reader would. Only
-//! addresses, paths and printed credentials are replaced.
+//! Runs the commands of the first steps in `docs/start` in a shell, as a reader would. Only
+//! addresses and printed credentials are replaced.
 
 use std::{
     env, fs,
-    path::Path,
+    path::{Path, PathBuf},
     process::{Child, Command, Stdio},
 };
 
-use phalanx_tests::{Admin, Origin, gwnode, node::free_port, until};
+use phalanx_tests::{Admin, gwnode, node::free_port, until};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::doc_examples::{ROOT, blocks};
 
-/// The commands that install or need other software.
-const SKIPPED: [&str; 4] = ["cargo ", "sudo install target/", "pip ", "check-jsonschema "];
+/// The commands that need other software.
+const SKIPPED: [&str; 2] = ["docker ", "openssl "];
 
 /// The machines of a reader.
 struct Reader {
     /// Texts of the pages, and their replacements.
     replacements: Vec<(String, String)>,
-    /// The address for clients of the latest node, which the page leaves at its default.
-    proxy: String,
-    nodes: Vec<Child>,
+    /// The process of `gwnode serve`.
+    serve: Option<Child>,
+    /// The other processes that keep running.
+    others: Vec<Child>,
+    /// The working directory on the first machine.
     dir: TempDir,
 }
 
@@ -32,23 +35,30 @@ impl Reader {
         let certified = rcgen::generate_simple_self_signed(["api.example".to_owned()]).unwrap();
         fs::write(dir.path().join("fullchain.pem"), certified.cert.pem()).unwrap();
         fs::write(dir.path().join("privkey.pem"), certified.signing_key.serialize_pem()).unwrap();
-        let curlrc = "cacert = fullchain.pem\nwrite-out = \"status %{http_code}\"\n";
-        fs::write(dir.path().join(".curlrc"), curlrc).unwrap();
-        let mut reader =
-            Self { replacements: Vec::new(), proxy: free_port().to_string(), nodes: Vec::new(), dir };
-        for address in ["10.0.0.1:7000", "10.0.0.1:9000", "10.0.0.2:7000", "10.0.0.2:9000"] {
-            reader.replace(address, &free_port().to_string());
+        fs::write(dir.path().join(".curlrc"), "write-out = \"status %{http_code}\"\n").unwrap();
+        let mut reader = Self { replacements: Vec::new(), serve: None, others: Vec::new(), dir };
+        fs::create_dir(reader.second_dir()).unwrap();
+        // This one comes first, because other replacements can begin with the same text.
+        reader.replace("127.0.0.1:3000", &free_port().to_string());
+        for host in ["10.0.0.1", "10.0.0.2"] {
+            for port in [7000, 8080, 9000] {
+                reader.replace(&format!("{host}:{port}"), &free_port().to_string());
+            }
         }
-        let (proxy, tls_port) = (reader.proxy.clone(), free_port().port());
-        reader.replace("10.0.0.1:8080", &proxy);
-        reader.replace("api.example:8443:10.0.0.1", &format!("api.example:{tls_port}:127.0.0.1"));
+        let (proxy, tls_port) = (reader.translate("10.0.0.1:8080"), free_port().port());
+        reader.replace("127.0.0.1:8080", &proxy);
         reader.replace("api.example:8443", &format!("api.example:{tls_port}"));
         reader.replace("0.0.0.0:8443", &format!("127.0.0.1:{tls_port}"));
-        reader.replace("10.0.1.11:8080", &Origin::start().address.to_string());
-        reader.replace("10.0.1.12:8080", &Origin::start().address.to_string());
-        reader.replace("/var/lib/phalanx", "node0");
-        reader.replace("sudo install -d -m 700 -o \"$USER\"", "install -d -m 700");
         reader
+    }
+
+    /// The working directory on the second machine.
+    fn second_dir(&self) -> PathBuf {
+        self.dir.path().join("second")
+    }
+
+    fn second_node(&self) -> Admin {
+        Admin::at(&self.second_dir().join("phalanx-data"))
     }
 
     /// Replaces `from` in all later commands, instead of an earlier replacement.
@@ -64,24 +74,41 @@ impl Reader {
     fn shell(&self, line: &str) -> Command {
         let path = format!("{}:{}", gwnode().parent().unwrap().display(), env::var("PATH").unwrap());
         let mut shell = Command::new("sh");
-        shell.arg("-c").arg(self.translate(line)).current_dir(self.dir.path()).stdin(Stdio::null());
+        let is_on_second = line.contains("gwnode run ") || line.contains("gwctl cluster join ");
+        shell.current_dir(if is_on_second { self.second_dir() } else { self.dir.path().to_owned() });
+        shell.arg("-c").arg(self.translate(line)).stdin(Stdio::null());
         shell.env("PATH", path).env("HOME", self.dir.path()).env("no_proxy", "*");
         shell.env("CURL_HOME", self.dir.path()).env("PHALANX_CONTEXT", self.dir.path().join("contexts.toml"));
         shell
     }
 
-    /// Starts a node. Each node stands for another machine, with its own ports and data directory.
-    fn start_node(&mut self, line: &str) {
-        let data = format!("node{}", self.nodes.len());
-        self.replace("/var/lib/phalanx", &data);
-        if !self.nodes.is_empty() {
-            self.proxy = free_port().to_string();
-            self.replace("0.0.0.0:8443", &free_port().to_string());
-        }
+    /// Starts a process on a machine. The ports that the pages leave at their defaults are replaced.
+    fn spawn(&self, line: &str, host: &str) -> Child {
         let mut shell = self.shell(&format!("exec {line}"));
-        shell.env("PHALANX_PROXY", &self.proxy).env("PHALANX_WORKERS", "1");
-        self.nodes.push(shell.spawn().unwrap());
-        let admin = Admin::at(&self.dir.path().join(data));
+        for (variable, port) in [("PHALANX_PEER", 7000), ("PHALANX_PROXY", 8080), ("PHALANX_ADMIN", 9000)] {
+            shell.env(variable, self.translate(&format!("{host}:{port}")));
+        }
+        shell.env("PHALANX_WORKERS", "1").spawn().unwrap()
+    }
+
+    /// Starts the first node, or restarts it with other flags.
+    fn start_first_node(&mut self, line: &str) {
+        if let Some(mut running) = self.serve.take() {
+            kill_process(Pid::from_child(&running), Signal::INT).unwrap();
+            running.wait().unwrap();
+        }
+        let log = self.dir.path().join("serve.log");
+        fs::write(&log, "").unwrap();
+        self.serve = Some(self.spawn(&format!("{line} > serve.log 2>&1"), "10.0.0.1"));
+        until("the node serves the file", || {
+            fs::read_to_string(&log).ok()?.contains("Listening on").then_some(())
+        });
+    }
+
+    fn start_second_node(&mut self, line: &str) {
+        self.replace("0.0.0.0:8443", &free_port().to_string());
+        self.others.push(self.spawn(line, "10.0.0.2"));
+        let admin = self.second_node();
         until("the node responds", || admin.ask("GET", "/healthz", &Value::Null).ok());
     }
 
@@ -108,14 +135,21 @@ impl Reader {
 
     fn follow(&mut self, page: &str) {
         let page = fs::read_to_string(Path::new(ROOT).join(page)).unwrap();
+        let file = self.dir.path().join("gateway.yaml");
         for block in blocks(&page) {
             if block.language == "yaml" {
-                fs::write(self.dir.path().join("gateway.yaml"), self.translate(&block.text)).unwrap();
+                fs::write(&file, self.translate(&block.text)).unwrap();
+            } else if block.language == "yaml,part" {
+                fs::write(&file, fs::read_to_string(&file).unwrap() + &block.text).unwrap();
             } else if block.language == "sh" {
                 for line in block.text.replace("\\\n", " ").lines() {
                     match line {
                         _ if SKIPPED.iter().any(|skipped| line.starts_with(skipped)) => {}
-                        _ if line.starts_with("gwnode run ") => self.start_node(line),
+                        _ if line.starts_with("gwnode serve ") => self.start_first_node(line),
+                        _ if line.starts_with("gwnode run ") => self.start_second_node(line),
+                        _ if line.starts_with("gwnode origin ") => {
+                            self.others.push(self.spawn(line, "10.0.0.1"))
+                        }
                         _ if line.starts_with("curl ") => self.request(line),
                         _ => self.run(line),
                     }
@@ -127,10 +161,10 @@ impl Reader {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        for node in &mut self.nodes {
+        for process in self.serve.iter_mut().chain(&mut self.others) {
             // The process may have exited already.
-            let _ = node.kill();
-            let _ = node.wait();
+            let _ = process.kill();
+            let _ = process.wait();
         }
     }
 }
@@ -139,8 +173,8 @@ impl Drop for Reader {
 #[ignore = "needs curl"]
 fn the_commands_of_the_first_steps_work() {
     let mut reader = Reader::new();
-    reader.follow("docs/start/cluster.md");
-    reader.follow("docs/start/config.md");
-    let second = Admin::at(&reader.dir.path().join("node1"));
-    until("the second node has a route of gateway.yaml", || second.has_route("old").then_some(()));
+    for page in ["serve", "protect", "cluster", "config"] {
+        reader.follow(&format!("docs/start/{page}.md"));
+    }
+    assert!(reader.second_node().has_route("orders"));
 }

@@ -118,7 +118,7 @@ fn every_page_of_docs_is_in_the_table_of_contents() {
 fn broken_links_are_found() {
     let page = Path::new("docs/README.md");
     assert_eq!(problem(page, "start/demo.md"), None);
-    assert_eq!(problem(page, "start/cluster.md#publish-an-api"), None);
+    assert_eq!(problem(page, "start/cluster.md#add-two-nodes"), None);
     for link in ["start/none.md", "start/cluster.md#none", "#none", "../README.md"] {
         assert!(problem(page, link).is_some(), "{link}");
     }
