@@ -271,6 +271,7 @@ export type FailedRequest = {
   attempts: Array<RequestAttempt>;
   bytes_in: number;
   bytes_out: number;
+  cause?: string;
   client: string;
   consumer?: string;
   duration_ms: number;
@@ -357,6 +358,7 @@ export type Impact = {
   harmed_per_s: number;
   peak: number;
   share: number;
+  symptom: RolloutReason;
   usual: number;
 };
 
@@ -559,7 +561,7 @@ export type ProbeResult = {
   status: string;
 };
 
-export type ProblemKind = "NoQuorum" | "NodeDown" | "DiskFault" | "ConfigStuck" | "FloatingIpDown" | "NameUnresolved" | "TargetsOut" | "ProviderDown" | "ErrorsUp" | "CanaryFailed" | "CanaryWaits" | "LimitsCutOff" | "SinkBehind" | "CertificateEnds" | "BackupFailed" | "DiskFull" | "DiskSlow" | "FewFiles" | "ClockOff" | "SettingsDiffer" | "Other";
+export type ProblemKind = "NoQuorum" | "NodeDown" | "DiskFault" | "ConfigStuck" | "FileBroken" | "FloatingIpDown" | "NameUnresolved" | "TargetsOut" | "ProviderDown" | "ErrorsUp" | "CanaryFailed" | "CanaryWaits" | "LimitsCutOff" | "SinkBehind" | "CertificateEnds" | "BackupFailed" | "DiskFull" | "DiskSlow" | "FewFiles" | "ClockOff" | "SettingsDiffer" | "Other";
 
 export type ProblemReport = {
   checks: number;
@@ -597,6 +599,17 @@ export type QuotaReportItem = {
   replicated: number;
   requests: number;
   used: number;
+};
+
+export type ReasonHelp = {
+  code: string;
+  meaning: string;
+  next: string;
+  reason: string;
+};
+
+export type ReasonHelpList = {
+  items: Array<ReasonHelp>;
 };
 
 export type ReconnectResult = {
@@ -855,6 +868,7 @@ export type StoredVariant = {
 export type Subject = {
   kind: string;
   name: string;
+  verb?: Verb;
 };
 
 export type SuggestedException = {
@@ -1015,6 +1029,7 @@ export type TransferStatus = {
 
 export type Trial = {
   calls: Array<TrialCall>;
+  cause?: string;
   policy?: string;
   problems?: Array<string>;
   reason?: string;

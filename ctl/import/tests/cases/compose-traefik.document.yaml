@@ -1,7 +1,5 @@
 # Imported from compose-traefik.yml. To see the changes: gwctl plan -f FILE
-# - compose-traefik.yml:1: routes with `raw_path` forward `%2F` as before, but `//` is no longer merged, and dot segments get 400. If no target needs `%2F`, remove `raw_path`
-# - compose-traefik.yml:1: a path gets 400 if it differs only in case, a trailing slash, `;` or escapes from a path whose route is closed, responds with an error or has a further policy
-# - compose-traefik.yml:1: targets also get `Via` and `X-Request-Id`. They get `Forwarded` only from `trusted_proxies`, and headers with `_` or `.` only with `underscores_in_headers: on`. A target's own address in `Location` is replaced
+# - compose-traefik.yml:1: unusual paths and forwarding headers are treated differently: see docs/recipes/migrate.md#encoded-paths-and-headers
 # - compose-traefik.yml:7: targets no longer get `X-Forwarded-Server`, the host name of Traefik (routes blog, api)
 # - compose-traefik.yml:9: with `basicAuth`, targets also get the name of the user in `X-Consumer` (route blog)
 # - compose-traefik.yml:9: the users in `login` need new passwords, because it has only digests: gwctl key create --consumer NAME (route blog)

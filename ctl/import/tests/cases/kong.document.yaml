@@ -2,10 +2,7 @@
 # - kong.yml:12: paths with `%2F` get 400. `raw_path: true` would forward them, but `//admin` could then bypass a route for `/admin` that sets or removes further request headers, or that needs the old gateway's checks. Set it when the host has no such route (routes invoices, billing, mutations)
 # - kong.yml:23: `/reports/` gets 400 while `/reports` is closed, responds with an error or has a further policy, because targets may treat both alike. To forward it, add the match `exact: /reports/` to its route (routes mutations, mutations-2, reports)
 # - kong.yml:42: the consumer `Acme` is now `acme`, also in the header `X-Consumer-Username`
-# - kong.yml:1: routes without `raw_path` resolve dot segments (`/a/../b`, `/a/./b`, `%2e`), merge `//` and decode escapes such as `%41`, also in redirects. There, paths with `%2F`, `%5C` or `%252F` get 400
-# - kong.yml:1: a path gets 400 if it differs only in case, a trailing slash, `;` or escapes from a path whose route is closed, responds with an error or has a further policy
-# - kong.yml:1: targets also get `Via` and `X-Request-Id`. They get `Forwarded` only from `trusted_proxies`, and headers with `_` or `.` only with `underscores_in_headers: on`. A target's own address in `Location` is replaced
-# - kong.yml:1: routes with `raw_path` forward `%2F` as before, but `//` is no longer merged, and dot segments get 400. If no target needs `%2F`, remove `raw_path`
+# - kong.yml:1: unusual paths and forwarding headers are treated differently: see docs/recipes/migrate.md#encoded-paths-and-headers
 # - kong.yml:10: these options of the plugin `rate-limiting` are left out: `policy` (routes billing, invoices, signed)
 # - kong.yml:12: a path such as `/a` also took `/ab`. Here it takes only `/a` and `/a/…` (route billing)
 # - kong.yml:12: targets no longer get `X-Forwarded-Path`, `X-Forwarded-Prefix` and `X-Kong-Request-Id`. If they need them, set them in `request.headers`, with `request.path` or `request.id` (routes billing, invoices, signed, shop, carts, mutations, mutations-2, reports)

@@ -1,16 +1,15 @@
 # Imported from nginx.conf. To see the changes: gwctl plan -f FILE
-# - nginx.conf:1: routes without `raw_path` resolve dot segments (`/a/../b`, `/a/./b`, `%2e`), merge `//` and decode escapes such as `%41`, also in redirects. There, paths with `%2F`, `%5C` or `%252F` get 400
-# - nginx.conf:1: a path gets 400 if it differs only in case, a trailing slash, `;` or escapes from a path whose route is closed, responds with an error or has a further policy
-# - nginx.conf:1: targets also get `Via`, `X-Request-Id`, `X-Forwarded-For`, `X-Forwarded-Host` and `X-Forwarded-Proto`. Only `trusted_proxies` can send these, `Forwarded` or `X-Real-IP`. Clients get the target's `Server`, `Date` and `X-Accel-*`
-# - nginx.conf:1: routes with `raw_path` forward `%2F` and `//` as before, but are chosen by the path as it was sent. Dot segments get 400, also in redirects
+# - nginx.conf:1: unusual paths and forwarding headers are treated differently: see docs/recipes/migrate.md#encoded-paths-and-headers
 # - nginx.conf:10: the redirect of this `server` became `https_redirect`, which has status 308, and normalises the path unless the route has `raw_path` (routes www.example-api-slash, www.example-login-if, www.example-login, www.example-assets-slash, www.example-health, www.example-assets, www.example-png-css, www.example-git, www.example-php, www.example-admin, www.example-api, www.example, example)
-# - nginx.conf:10: nginx gives requests for unknown hosts to this `server`. Here they get 404, or go to a route without `hosts` (routes www.example-well-known-acme-challenge, www.example-api-slash, www.example-login-if, www.example-login, www.example-assets-slash, www.example-health, www.example-assets, www.example-png-css, www.example-git, www.example-php, www.example-admin, www.example-api, www.example)
-# - nginx.conf:13: a path such as `/a/` did not take `/a`. Here it does (route www.example-well-known-acme-challenge)
+# - nginx.conf:10: nginx gives requests for unknown hosts to this `server`. Here they get 404, or go to a route without `hosts` (routes www.example, www.example-api-slash, www.example-login-if, www.example-login, www.example-assets-slash, www.example-health, www.example-assets, www.example-png-css, www.example-git, www.example-php, www.example-admin, www.example-api)
+# - nginx.conf:13: the folder for ACME challenges is left out: the nodes answer their own challenges
 # - nginx.conf:23: nginx decodes a path that it rewrites. Here escapes such as `%40` stay, and paths with `%2F`, `%5C` or `%252F` get 400. To forward them unchanged, set `raw_path: true` (route www.example-api)
 # - nginx.conf:31: `/login/` gets 400 while `/login` is closed, responds with an error or has a further policy, because targets may treat both alike. To forward it, add the match `exact: /login/` to its route (routes www.example-login, www.example)
 # - nginx.conf:33: `limit_req` without `nodelay` delays a burst. Here the target gets it at once (route www.example-login)
 # - nginx.conf:36: `add_header` without `always` now applies to error responses too (route www.example-png-css)
+# - sites/status.conf:1: this `server` has no TLS, but its routes also take requests over HTTPS. To prevent that, add `scheme: http` to their `match` (route status.example)
 # - nginx.conf:1: keys and certificates (1) are not part of the document: write them to a script with `--credentials FILE`, and run it after `gwctl apply`
+# - nginx.conf:19: nothing renews this certificate in the cluster. Run `gwctl certificate set NAME` with `--acme --host HOST`, or with `--chain` and `--key` after each renewal
 # - nginx.conf:27: the users in `htpasswd` need new passwords, because it has only digests: gwctl key create --consumer NAME (route www.example-admin)
 version: 1
 
@@ -276,18 +275,3 @@ routes:
         add:
           cache-control: public
     upstream: "10.0.1.31-80"
-  # nginx.conf:13
-  # Closed: nginx serves files here. Keep nginx for it on another port, and import again with `--old-gateway http://HOST:PORT`
-  www.example-well-known-acme-challenge:
-    hosts:
-      - www.example
-      - example
-    match:
-      - path:
-          prefix: /.well-known/acme-challenge
-    policies:
-      - body-10m
-    respond:
-      body: |
-        Not available yet.
-      status: 501

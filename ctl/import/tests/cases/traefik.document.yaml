@@ -1,9 +1,6 @@
 # Imported from traefik.yml. To see the changes: gwctl plan -f FILE
 # - traefik.yml:14: paths with `%2F` get 400. `raw_path: true` would forward them, but `//admin` could then bypass a route for `/admin` that sets or removes further request headers, or that needs the old gateway's checks. Set it when the host has no such route (route rest)
-# - traefik.yml:1: routes with `raw_path` forward `%2F` as before, but `//` is no longer merged, and dot segments get 400. If no target needs `%2F`, remove `raw_path`
-# - traefik.yml:1: a path gets 400 if it differs only in case, a trailing slash, `;` or escapes from a path whose route is closed, responds with an error or has a further policy
-# - traefik.yml:1: targets also get `Via` and `X-Request-Id`. They get `Forwarded` only from `trusted_proxies`, and headers with `_` or `.` only with `underscores_in_headers: on`. A target's own address in `Location` is replaced
-# - traefik.yml:1: routes without `raw_path` resolve dot segments (`/a/../b`, `/a/./b`, `%2e`), merge `//` and decode escapes such as `%41`, also in redirects. There, paths with `%2F`, `%5C` or `%252F` get 400
+# - traefik.yml:1: unusual paths and forwarding headers are treated differently: see docs/recipes/migrate.md#encoded-paths-and-headers
 # - traefik.yml:4: targets no longer get `X-Forwarded-Server`, the host name of Traefik (routes orders, strip, rest, lua)
 # - traefik.yml:9: a path such as `/a` also took `/ab`. Here it takes only `/a` and `/a/…` (route strip)
 # - traefik.yml:18: `HostRegexp` has become a wildcard, which takes all subdomains (route to-https)
