@@ -5,6 +5,7 @@ pub(crate) mod check;
 mod follow;
 mod ownership;
 pub(crate) mod serve;
+mod watch;
 
 use clap::Args;
 use config_files::{Origins, ValueOptions};
@@ -24,6 +25,11 @@ impl Files {
     /// Returns the paths as the user has written them, for messages.
     fn name(&self) -> String {
         self.file.join(", ")
+    }
+
+    /// Returns the paths of the documents and of the values.
+    fn paths(&self) -> Vec<String> {
+        [self.file.as_slice(), self.values.files()].concat()
     }
 
     /// Returns the merged document as JSON, or all errors with their files.

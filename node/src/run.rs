@@ -77,7 +77,7 @@ pub(crate) async fn run(
     let opened = start::open_storage(&settings, &catalog, descriptors, identity.as_ref()).await?;
     let ControlFlow::Continue(storage) = opened else { return Ok(()) };
     if let Some(files) = &files {
-        files.check_cluster(&storage.cluster().borrow())?;
+        files.check_cluster(&settings.data, &storage.cluster().borrow(), &storage.config().borrow())?;
     }
     let served = if files.is_some() { Served::Starting } else { Served::No };
     let (runner, collector) =

@@ -47,7 +47,7 @@ pub fn list(
     entries.sort();
     for path in entries {
         let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
-        if name.starts_with(['.', '#']) || name.ends_with('~') {
+        if name.starts_with(['.', '#']) || name.ends_with('~') || name == "lost+found" {
             continue;
         }
         let has_ending = |ending: &&str| name.strip_suffix(*ending).is_some_and(|stem| stem.ends_with('.'));
@@ -55,6 +55,8 @@ pub fn list(
             list(&path, extensions, depth + 1, files, problems)?;
         } else if extensions.iter().any(has_ending) {
             files.push(path.display().to_string());
+        } else if !path.exists() {
+            problems.push(format!("{}: the target of this link is missing", path.display()));
         } else if extensions.iter().any(|ending| name.contains(&format!(".{ending}"))) {
             problems.push(format!(
                 "{}: is this a document? Rename it to end with .yaml, .yml or .json, or to begin with a dot if not",
@@ -79,6 +81,16 @@ mod tests {
         let mut problems = Vec::new();
         assert!(files(folder.path().to_str().unwrap(), &mut problems).unwrap().is_empty());
         assert!(problems.len() == 1 && problems[0].contains("no .yaml"), "{problems:?}");
+    }
+
+    #[test]
+    fn a_link_to_a_missing_folder_is_a_problem() {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join("a.yaml"), "").unwrap();
+        std::os::unix::fs::symlink("missing", folder.path().join("team")).unwrap();
+        let mut problems = Vec::new();
+        files(folder.path().to_str().unwrap(), &mut problems).unwrap();
+        assert!(problems.len() == 1 && problems[0].contains("team: the target"), "{problems:?}");
     }
 
     #[test]

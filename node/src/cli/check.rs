@@ -22,7 +22,11 @@ pub(super) fn run(files: &Files, format: Format, catalog: &Catalog) -> ExitCode 
             report.errors.iter().for_each(|error| print(format_args!("error: {error}")));
             report.warnings.iter().for_each(|warning| print(format_args!("warning: {warning}")));
             for object in &report.must_exist {
-                print(format_args!("must exist in the cluster: {} {}", object.kind, object.name));
+                print(format_args!(
+                    "must exist in the cluster: {} {}",
+                    object.kind.singular().replace('_', "-"),
+                    object.name
+                ));
             }
             if report.errors.is_empty() {
                 let noun = if report.objects == 1 { "object" } else { "objects" };

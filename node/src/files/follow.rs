@@ -1,13 +1,15 @@
 //! Applies each save of the served files.
 
-use std::{os::unix::fs::MetadataExt, sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use model::{Config, Op, Revision, Violation, document::Document};
+use tokio::task::block_in_place;
 
 use super::{
     Files,
     ownership::{self, Objects},
     serve::LOG_TARGET,
+    watch::{POLL_INTERVAL, Watcher},
 };
 use crate::{
     admin,
@@ -15,16 +17,8 @@ use crate::{
     node::{Node, served::Served},
 };
 
-/// How often the files are compared with their last state. Polling also works for links, replaced
-/// files and network file systems.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// For how many polls the files must stay the same, so that a save in progress is not applied.
-const QUIET_POLLS: u32 = 2;
 /// The maximum number of objects in the line about a change.
 const NAMED_MAX: usize = 5;
-
-/// The path of each file, with its inode, size and time of change. A save changes one of them.
-type Stamps = Vec<(String, Option<(u64, u64, i64, i64)>)>;
 
 /// Why a save was not applied.
 struct Failure {
@@ -36,45 +30,31 @@ struct Failure {
 
 /// Follows the files until another node joins.
 pub(super) async fn follow(node: &Arc<Node>, member: &Member, files: &Files) {
-    let (mut seen, mut quiet_polls) = (stamps(files).await, QUIET_POLLS);
-    let (mut tried, mut failure) = (None, None::<Failure>);
+    let mut watcher = block_in_place(|| Watcher::new(files.paths()));
+    let (mut tried, mut applied, mut failure) = (None, None, None::<Failure>);
     while member.consensus.cluster().borrow().nodes.len() <= 1 {
         let config = member.consensus.config().borrow().clone();
-        let is_saved = tried.as_ref() != Some(&seen);
+        let is_saved = tried.as_ref() != Some(&watcher.stamps);
         let may_work = failure.as_ref().is_some_and(|failure| failure.invalid_at != Some(config.revision));
-        if quiet_polls >= QUIET_POLLS && (is_saved || may_work) {
-            let reading = files.clone();
-            let read = panics::spawn_blocking(move || reading.read()).await;
+        if watcher.is_quiet() && (is_saved || may_work) {
+            let read = block_in_place(|| files.read());
+            block_in_place(|| watcher.poll());
             // Otherwise the next save has begun, and the text may be incomplete.
-            if stamps(files).await == seen {
-                let read = read.unwrap_or_else(|error| Err(vec![error.to_string()]));
+            if watcher.is_quiet() {
                 let previous = failure.take().filter(|_| !is_saved).map(|failure| failure.errors);
-                failure = Box::pin(apply(node, &config, files, read)).await.err();
+                let text = read.as_ref().ok().map(|(text, _)| text.clone());
+                // A save without a change must not undo the changes of gwctl.
+                if text.is_none() || text != applied {
+                    failure = Box::pin(apply(node, &config, files, read)).await.err();
+                    applied = if failure.is_none() { text } else { applied };
+                }
                 report(node, files, failure.as_ref(), previous.as_deref());
-                tried = Some(seen.clone());
+                tried = Some(watcher.stamps.clone());
             }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-        let now = stamps(files).await;
-        quiet_polls = if now == seen { quiet_polls.saturating_add(1) } else { 0 };
-        seen = now;
+        block_in_place(|| watcher.poll());
     }
-}
-
-async fn stamps(files: &Files) -> Stamps {
-    let paths = [files.file.as_slice(), files.values.files()].concat();
-    let stamp = |path: String| {
-        let file = std::fs::metadata(&path).ok();
-        (path, file.map(|file| (file.ino(), file.size(), file.ctime(), file.ctime_nsec())))
-    };
-    let listing = panics::spawn_blocking(move || {
-        let mut problems = Vec::new();
-        let listed = paths.iter().filter_map(|path| config_files::folder::files(path, &mut problems).ok());
-        let listed: Vec<String> = listed.flatten().collect();
-        // Removing a file with a doubtful name also counts as a save.
-        listed.into_iter().chain(problems).map(stamp).collect()
-    });
-    listing.await.unwrap_or_default()
 }
 
 /// Publishes the result of an attempt, and logs its errors unless they are the `previous` ones.
@@ -85,7 +65,7 @@ fn report(node: &Node, files: &Files, failure: Option<&Failure>, previous: Optio
         let (name, revision) = (files.name(), node.config.borrow().revision);
         tracing::error!(target: LOG_TARGET, "{name} is not applied until this is fixed. Revision {revision} stays");
     }
-    let (name, objects) = (files.name(), ownership::load(&node.settings.data));
+    let (name, objects) = (files.name(), ownership::load(&node.settings.data).unwrap_or_default());
     let before = std::mem::replace(&mut *node.served.lock(), Served::Following { name, objects, errors });
     if matches!(before, Served::Starting) {
         super::serve::log_start(node, files);
@@ -105,9 +85,9 @@ async fn apply(
         Failure { errors: errors.collect(), invalid_at }
     };
     let passing = |error: String| Failure { errors: vec![error], invalid_at: None };
-    let (data, document) =
-        (&node.settings.data, tokio::task::block_in_place(|| read_document(node, config, &text)));
-    let (document, owned) = (document.map_err(invalid)?, ownership::load(data));
+    let data = &node.settings.data;
+    let owned = ownership::load(data).unwrap_or_default();
+    let document = block_in_place(|| read_document(node, config, &text, &owned)).map_err(invalid)?;
     let objects: Objects = document.objects.keys().cloned().collect();
     let store =
         |objects: &Objects| ownership::store(data, objects).map_err(|error| passing(error.to_string()));
@@ -135,14 +115,19 @@ async fn apply(
     Ok(())
 }
 
-fn read_document(node: &Node, config: &Config, text: &str) -> Result<Document, Vec<Violation>> {
+fn read_document(
+    node: &Node,
+    config: &Config,
+    text: &str,
+    owned: &Objects,
+) -> Result<Document, Vec<Violation>> {
     let (document, found) = Document::read_leniently(text);
     if !found.is_empty() {
         return Err(admin::document_violations(&node.catalog, config, &document, found));
     }
-    if document.objects.is_empty() {
+    if document.objects.is_empty() && !owned.is_empty() {
         // A file that is cut off after its first line must not delete everything.
-        let message = "the document has no objects: add a route".to_owned();
+        let message = "the document has no objects: to delete the last ones, use gwctl".to_owned();
         return Err(vec![Violation { path: "version".to_owned(), message }]);
     }
     Ok(document)

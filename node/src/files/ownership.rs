@@ -13,9 +13,13 @@ const FILE: &str = "served.json";
 
 pub(super) type Objects = BTreeSet<(Kind, Name)>;
 
-/// Returns the stored list. If it is damaged, nothing is deleted.
-pub(super) fn load(data: &Path) -> Objects {
-    identity::read_file(&data.join(FILE)).ok().flatten().unwrap_or_default()
+/// Returns the stored list, or `None` if the cluster does not follow files or the list is damaged.
+pub(super) fn load(data: &Path) -> Option<Objects> {
+    identity::read_file(&data.join(FILE)).ok().flatten()
+}
+
+pub(super) fn remove(data: &Path) -> Result<(), identity::Error> {
+    identity::remove_file(&data.join(FILE))
 }
 
 pub(super) fn store(data: &Path, objects: &Objects) -> Result<(), identity::Error> {

@@ -2,10 +2,14 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use anyhow::{bail, ensure};
+use anyhow::{anyhow, bail, ensure};
 use base::contexts::{self, Context};
 use gateway::{Catalog, Gateway};
-use model::cluster::{Cluster, ClusterChange, Role};
+use model::{
+    Config, Op, Revision,
+    cluster::{Cluster, ClusterChange, Role},
+    document::Document,
+};
 
 use super::{Files, follow::follow, ownership};
 use crate::{
@@ -45,7 +49,7 @@ impl Files {
     /// node has a config that it can serve instead.
     pub(crate) fn check_before_start(&self, data: &Path, catalog: &Catalog) -> anyhow::Result<()> {
         let real_data = std::fs::canonicalize(data).or_else(|_| std::path::absolute(data))?;
-        for path in self.file.iter().chain(self.values.files()) {
+        for path in &self.paths() {
             let is_stream = std::fs::metadata(path).is_ok_and(|file| !file.is_file() && !file.is_dir());
             ensure!(path != "-" && !is_stream, "{path}: serve reads its files again, so it can't use a pipe");
             let inner =
@@ -64,17 +68,33 @@ impl Files {
         Ok(())
     }
 
-    /// Fails if the cluster has other members, because the files may be older than its config.
-    pub(crate) fn check_cluster(&self, cluster: &Cluster) -> anyhow::Result<()> {
-        if cluster.nodes.len() > 1 {
-            bail!(
-                "this node is in a cluster of {} nodes, whose config {} must not overwrite. Start it with \
-                 `gwnode run`, and change the config with `gwctl apply`",
-                cluster.nodes.len(),
-                self.name()
-            );
+    /// Fails if the files may be older than the config: if the cluster has other members, or if they
+    /// would change an object of a cluster that has not followed files.
+    pub(crate) fn check_cluster(
+        &self,
+        data: &Path,
+        cluster: &Cluster,
+        config: &Config,
+    ) -> anyhow::Result<()> {
+        const ADVICE: &str = "Start it with `gwnode run`, and change the config with `gwctl apply`";
+        let (name, count) = (self.name(), cluster.nodes.len());
+        ensure!(
+            count <= 1,
+            "this node is in a cluster of {count} nodes, whose config {name} must not overwrite. {ADVICE}"
+        );
+        if config.revision == Revision::default() || ownership::load(data).is_some() {
+            return Ok(());
         }
-        Ok(())
+        let (text, _) = self.read().map_err(|errors| anyhow!(errors.join("\n  ")))?;
+        let ops = Document::read_leniently(&text).0.change(config, false).ops;
+        match ops.iter().map(Op::target).find(|(kind, name)| config.get(*kind, name).is_some()) {
+            Some((kind, object)) => bail!(
+                "{} has a config that is not from files, and {name} would overwrite its {kind} {object}. {ADVICE}. \
+                 Or serve the output of `gwctl export`, or choose another directory with --data",
+                data.display()
+            ),
+            None => Ok(()),
+        }
     }
 }
 
@@ -100,7 +120,7 @@ pub(crate) async fn run((node, files): (Arc<Node>, Files)) {
     }
     Box::pin(follow(&node, &member, &files)).await;
     *node.served.lock() = Served::No;
-    if let Err(error) = ownership::store(&node.settings.data, &ownership::Objects::new()) {
+    if let Err(error) = ownership::remove(&node.settings.data) {
         tracing::warn!(%error, "the list of the objects from the files was not cleared");
     }
     tracing::warn!(

@@ -123,12 +123,18 @@ fn a_broken_file_ends_only_the_first_start() {
         until(problem, || served.gwctl.run("doctor -o json").out.contains(problem).then_some(()));
         assert_eq!(served.status("/a"), 200, "{problem}");
     }
+    // The text that was applied last undoes no change of gwctl.
+    served.gwctl.must("route set a --set respond.status=201");
+    fs::write(&served.file, routes(&[("a", 200)])).unwrap();
+    until("the problem ends", || (!served.gwctl.run("doctor").out.contains("gateway.yaml")).then_some(()));
+    assert_eq!(served.status("/a"), 201);
+
+    fs::write(&served.file, broken).unwrap();
     served.node.kill();
     served.start();
-    assert_eq!(served.status("/a"), 200);
+    assert_eq!(served.status("/a"), 201);
     fs::write(&served.file, routes(&[("a", 202)])).unwrap();
     served.wait_for("/a", 202);
-    until("the problem ends", || (!served.gwctl.run("doctor").out.contains("gateway.yaml")).then_some(()));
 }
 
 #[test]
@@ -177,6 +183,23 @@ fn a_cluster_that_has_grown_no_longer_follows_the_file() {
     served.start();
     assert_eq!(served.status("/a"), 200);
     served.gwctl.must("route list");
+}
+
+#[test]
+fn a_file_does_not_overwrite_a_config_that_is_not_from_files() {
+    let mut served = Served::new(&routes(&[("a", 200)]));
+    let serve = std::mem::replace(&mut served.node.subcommand, vec!["run".to_owned()]);
+    served.node.start();
+    served.node.admin.must("POST", "/v1/cluster/init", &json!({}));
+    served.node.admin.must("POST", "/v1/apply", &json!({"document": routes(&[("a", 403)])}));
+    served.node.stop();
+    served.node.subcommand = serve;
+    assert_eq!(served.node.run_until_exit().code(), Some(1));
+    served.wait_for_log("would overwrite its route a");
+
+    fs::write(&served.file, routes(&[("b", 200)])).unwrap();
+    served.start();
+    assert_eq!((served.status("/a"), served.status("/b")), (403, 200));
 }
 
 #[test]

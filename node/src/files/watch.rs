@@ -1,0 +1,107 @@
+//! Notices when a save of the served files has ended.
+
+use std::{
+    collections::BTreeSet,
+    mem::MaybeUninit,
+    os::{fd::OwnedFd, unix::fs::MetadataExt},
+    time::Duration,
+};
+
+use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
+
+/// How often the files are compared with their last state. Polling also works for links, replaced
+/// files and network file systems.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// For how many polls the files must stay the same, so that a save in progress is not applied.
+const QUIET_POLLS: u32 = 2;
+/// The same, while a program that has written to a file still has it open.
+const OPEN_QUIET_POLLS: u32 = 120;
+
+/// The path of each file, with its inode, size and time of change. A save changes one of them.
+pub(super) type Stamps = Vec<(String, Option<(u64, u64, i64, i64)>)>;
+
+pub(super) struct Watcher {
+    /// The files and folders of the options.
+    paths: Vec<String>,
+    pub(super) stamps: Stamps,
+    quiet_polls: u32,
+    /// `None` if the system has no free instance of inotify.
+    events: Option<OwnedFd>,
+    /// The watch descriptors of the files that were written, but not closed yet.
+    open: BTreeSet<i32>,
+}
+
+impl Watcher {
+    /// Takes the present state of the files for a complete save. Blocks on the disk.
+    pub(super) fn new(paths: Vec<String>) -> Self {
+        let events = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).ok();
+        let mut watcher = Self { paths, stamps: Vec::new(), quiet_polls: 0, events, open: BTreeSet::new() };
+        watcher.poll();
+        Self { quiet_polls: QUIET_POLLS, ..watcher }
+    }
+
+    /// True if no save is in progress.
+    pub(super) fn is_quiet(&self) -> bool {
+        self.quiet_polls >= if self.open.is_empty() { QUIET_POLLS } else { OPEN_QUIET_POLLS }
+    }
+
+    /// Looks at the files again. Blocks on the disk.
+    pub(super) fn poll(&mut self) {
+        let mut problems = Vec::new();
+        let listed =
+            self.paths.iter().filter_map(|path| config_files::folder::files(path, &mut problems).ok());
+        let files: Vec<String> = listed.flatten().collect();
+        self.track_writers(&files);
+        let stamp = |path: String| {
+            let file = std::fs::metadata(&path).ok();
+            (path, file.map(|file| (file.ino(), file.size(), file.ctime(), file.ctime_nsec())))
+        };
+        // Removing a file with a doubtful name also counts as a save.
+        let stamps: Stamps = files.into_iter().chain(problems).map(stamp).collect();
+        self.quiet_polls = if stamps == self.stamps { self.quiet_polls.saturating_add(1) } else { 0 };
+        self.stamps = stamps;
+    }
+
+    /// A writer may pause after a part that is valid, but lacks the policies of a route.
+    fn track_writers(&mut self, files: &[String]) {
+        let Some(events) = &self.events else { return };
+        let flags = WatchFlags::MODIFY | WatchFlags::CLOSE_WRITE;
+        let watched: BTreeSet<i32> =
+            files.iter().filter_map(|file| inotify::add_watch(events, file, flags).ok()).collect();
+        let mut buffer = [MaybeUninit::uninit(); 1_024];
+        let mut reader = inotify::Reader::new(events, &mut buffer);
+        while let Ok(event) = reader.next() {
+            match event.events().contains(ReadFlags::MODIFY) {
+                true => self.open.insert(event.wd()),
+                false => self.open.remove(&event.wd()),
+            };
+        }
+        self.open.retain(|descriptor| watched.contains(descriptor));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs::File, io::Write};
+
+    use super::*;
+
+    #[test]
+    fn a_save_has_not_ended_while_its_writer_has_the_file_open() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("a.yaml");
+        std::fs::write(&path, "old").unwrap();
+        let mut watcher = Watcher::new(vec![folder.path().display().to_string()]);
+        assert!(watcher.is_quiet());
+        let mut writer = File::create(&path).unwrap();
+        writer.write_all(b"first half").unwrap();
+        (0..10).for_each(|_| watcher.poll());
+        assert!(!watcher.is_quiet());
+        drop(writer);
+        // A child process of another test may hold a copy of the descriptor for a moment.
+        while !watcher.open.is_empty() {
+            watcher.poll();
+        }
+        assert!(watcher.is_quiet());
+    }
+}
