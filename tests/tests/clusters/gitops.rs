@@ -30,11 +30,11 @@ fn environments_share_files_and_errors_name_their_lines() {
     gwctl.must(&format!("plan {staging} --prune --exit-code"));
     let plan = gwctl.run(&format!("plan {production} --prune --exit-code"));
     assert!(plan.code == 8 && plan.out.contains("limit.requests: 10 -> 500"), "{}{}", plan.out, plan.err);
-    let explain = format!("route explain GET http://api.example.com/orders {production}");
-    assert!(gwctl.must(&explain).contains("orders -> forward to orders"));
+    let explain = format!("route explain GET http://api.example.com/stock {production}");
+    assert!(gwctl.must(&explain).contains("stock -> forward to stock"));
 
-    gwctl.fails(&format!("plan -f {root}/common"), 1, "orders.yaml:10: the value \"rate\" is not set");
-    let error = "orders.yaml:10: policies.per-client.limit";
+    gwctl.fails(&format!("plan -f {root}/common"), 1, "stock.yaml:10: the value \"rate\" is not set");
+    let error = "stock.yaml:10: policies.per-address.limit";
     gwctl.fails(&format!("apply {staging} --value rate=fast"), 1, error);
     gwctl.fails(&format!("{explain} --value rate=fast"), 1, error);
 }
