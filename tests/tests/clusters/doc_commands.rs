@@ -74,7 +74,8 @@ impl Reader {
     fn shell(&self, line: &str) -> Command {
         let path = format!("{}:{}", gwnode().parent().unwrap().display(), env::var("PATH").unwrap());
         let mut shell = Command::new("sh");
-        let is_on_second = line.contains("gwnode run ") || line.contains("gwctl cluster join ");
+        let is_on_second =
+            ["gwnode run ", "gwctl cluster join ", "gwctl --socket "].iter().any(|part| line.contains(part));
         shell.current_dir(if is_on_second { self.second_dir() } else { self.dir.path().to_owned() });
         shell.arg("-c").arg(self.translate(line)).stdin(Stdio::null());
         shell.env("PATH", path).env("HOME", self.dir.path()).env("no_proxy", "*");
