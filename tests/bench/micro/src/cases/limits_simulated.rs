@@ -1,7 +1,7 @@
 //! The accuracy of rate limits in simulated clusters, compared with one central limiter.
 //!
-//! Prints the tables of docs/inside/rate-limits.md. Arguments: `[--each] [NODES …]`. `--each`
-//! prints a row for every limit.
+//! Prints a table for each cluster size. docs/inside/rate-limits.md has a summary. Arguments:
+//! `[--each] [NODES …]`. `--each` prints a row for every limit.
 
 use phalanx_tests::limits::{
     Deviation, Disruption, LIMITS, Net, Runs, Scenario, measure, measure_disruption,
