@@ -3,7 +3,12 @@
 mod files;
 mod traefik;
 
-use std::{fs, io::Write, os::unix::fs::OpenOptionsExt, path::PathBuf};
+use std::{
+    fs,
+    io::Write,
+    os::unix::fs::OpenOptionsExt,
+    path::{Path, PathBuf},
+};
 
 use clap::{Args, Subcommand};
 use import::{Effect, Imported, Options};
@@ -23,7 +28,7 @@ pub(crate) enum Command {
     /// Import a declarative config of Kong: `kong.yml`, or an export of decK.
     #[command(before_help = "\
 Examples:
-  gwctl import kong kong.yml --save gateway.yaml --credentials credentials.sh
+  gwctl import kong kong.yml --save imported.yaml --credentials credentials.sh
   gwctl import kong kong.yml --old-gateway http://10.0.0.5:8000")]
     Kong {
         #[command(flatten)]
@@ -39,7 +44,7 @@ Examples:
     /// Import a config of nginx with all files that it includes, or the output of `nginx -T`.
     #[command(before_help = "\
 Examples:
-  gwctl import nginx /etc/nginx/nginx.conf --save gateway.yaml
+  gwctl import nginx /etc/nginx/nginx.conf --save imported.yaml
   gwctl import nginx all.conf --old-gateway http://10.0.0.5:8080")]
     Nginx {
         #[command(flatten)]
@@ -51,7 +56,7 @@ Examples:
     /// Import Compose files with labels for Traefik, and its dynamic and static config.
     #[command(before_help = "\
 Examples:
-  gwctl import traefik dynamic.yml --save gateway.yaml
+  gwctl import traefik dynamic.yml --save imported.yaml
   gwctl import traefik compose.yml traefik.toml rules/")]
     Traefik {
         #[command(flatten)]
@@ -88,10 +93,10 @@ pub(crate) struct Common {
     /// File to import, or `-` for standard input.
     #[arg(value_name = "FILE|-")]
     file: String,
-    /// Write the document to this file instead of standard output.
+    /// Write the document to this new file instead of standard output.
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
-    /// Write a script to this file that stores API keys and certificates in the cluster.
+    /// Write a script to this new file that stores API keys and certificates in the cluster.
     #[arg(long, value_name = "FILE")]
     credentials: Option<PathBuf>,
     /// Forward routes that can't be imported to the old gateway, instead of closing them.
@@ -153,22 +158,26 @@ impl Common {
             Format::Table | Format::Yaml | Format::Csv => imported.document.clone(),
         };
         if let Some(file) = &self.credentials {
-            let failed = |error: std::io::Error| Failure::refused(format!("{}: {error}", file.display()));
             // Other users must not read the credentials.
-            let mut script = fs::OpenOptions::new()
-                .write(true)
-                .create_new(true)
-                .mode(0o700)
-                .open(file)
-                .map_err(|error| failed(error).hint("choose a new file"))?;
-            script.write_all(imported.credentials.as_bytes()).map_err(failed)?;
+            create(file, &imported.credentials, 0o700)?;
         }
         match &self.save {
-            Some(file) => fs::write(file, document)
-                .map_err(|error| Failure::refused(format!("{}: {error}", file.display()))),
+            Some(file) => create(file, &document, 0o666),
             None => output::write(&document),
         }
     }
+}
+
+/// Creates a file, unless it has this text already. It never replaces one, which a node may serve.
+fn create(file: &Path, text: &str, mode: u32) -> Result<(), Failure> {
+    if file.is_file() && fs::read(file).is_ok_and(|old| old == text.as_bytes()) {
+        return Ok(());
+    }
+    let created = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(file);
+    created.and_then(|mut new| new.write_all(text.as_bytes())).map_err(|error| {
+        let failure = Failure::refused(format!("{}: {error}", file.display()));
+        if file.exists() { failure.hint("choose a new file, or remove this one first") } else { failure }
+    })
 }
 
 /// Reports the number of imported routes, and the warnings.
@@ -195,4 +204,21 @@ fn summary(file: &str, imported: &Imported, has_old_gateway: bool) -> String {
         findings.for_each(|finding| text.push_str(&format!("- {}\n", sanitize(&finding.to_string()))));
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_existing_file_is_never_replaced() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("imported.yaml");
+        assert_eq!(create(&file, "a", 0o600), Ok(()));
+        assert_eq!(create(&file, "a", 0o600), Ok(()));
+        assert!(
+            create(&file, "b", 0o600).is_err_and(|failure| failure.to_string().contains("imported.yaml"))
+        );
+        assert_eq!(fs::read_to_string(&file).unwrap(), "a");
+    }
 }
