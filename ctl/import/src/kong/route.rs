@@ -5,7 +5,6 @@ use serde_json::{Value, json};
 use super::{Kong, upstream};
 use crate::{
     Effect, host,
-    listener::{self, INTERNAL, Listener, Port},
     node::Node,
     path::{self, Path},
     pattern,
@@ -74,13 +73,6 @@ impl<'k> Kong<'k> {
             self.output.skip(&route.position, name, text);
             return Vec::new();
         }
-        if self.is_internal(route) {
-            let text = format!(
-                "this route {INTERNAL}. To publish it, remove the port from `hosts` and add `ip-restriction`"
-            );
-            self.output.skip(&route.position, name, &text);
-            return Vec::new();
-        }
         let condition = self.condition(route, &mut rule);
         let has = |wanted: &str| protocols.iter().any(|protocol| protocol == wanted);
         // Kong also accepts HTTPS on routes for HTTP.
@@ -103,24 +95,6 @@ impl<'k> Kong<'k> {
             rule.close(&route.position, "the route has no service in this file");
         }
         self.build_path_rules(route, service, &rule, &condition)
-    }
-
-    /// True if the ports in `hosts` may make the route internal. A config of Kong has no addresses.
-    fn is_internal(&self, route: &Node) -> bool {
-        let listeners = |route: &Node| {
-            let hosts = route.texts("hosts");
-            // Without a port, the route is on Kong's own listener.
-            let ports = hosts.iter().map(|host| host.rsplit_once(':').map_or("8000", |(_, port)| port));
-            let ports = ports.chain(hosts.is_empty().then_some("8000"));
-            ports
-                .map(|port| Listener::parse(if matches!(port, "80" | "443") { "8000" } else { port }))
-                .collect::<Vec<_>>()
-        };
-        let own = listeners(route);
-        let routes = self.root.list("services").iter().flat_map(|service| service.list("routes"));
-        let all = routes.chain(self.root.list("routes")).flat_map(listeners);
-        own.iter().all(|one| one.port < Port::Alternative)
-            && listener::is_internal(&own, &all.collect::<Vec<_>>())
     }
 
     /// Translates all conditions except the path.

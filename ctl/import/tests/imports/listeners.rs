@@ -94,15 +94,6 @@ fn the_gateway_api_opens_only_the_most_public_listeners() {
 }
 
 #[test]
-fn kong_leaves_out_hosts_with_a_port_of_their_own() {
-    for (a, b, closed) in [("a", "b:9000", 1), ("a:9000", "b:9000", 0), ("a:443", "b:8000", 0)] {
-        let text =
-            format!("services: [{{url: 'http://s', routes: [{{hosts: ['{a}']}}, {{hosts: ['{b}']}}]}}]");
-        assert_eq!(import::kong("k", &text, &Options::default()).unwrap().closed, closed, "{a} {b}");
-    }
-}
-
-#[test]
 fn an_internal_listen_gives_a_public_server_no_scheme_and_no_hosts() {
     let imported = nginx("listen 10.0.0.5:80 default_server; listen 443 ssl", "listen 443 ssl");
     let route = &imported.value["routes"]["a.example"];
