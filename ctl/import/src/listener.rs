@@ -21,25 +21,14 @@ pub(crate) enum Reach {
     Public,
 }
 
-/// How likely a firewall lets clients reach a port, from least to most.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Port {
-    /// The port says nothing about other listeners.
-    Ignored,
-    Other(u16),
-    /// 8000, 8080 or 8443, which containers use in place of the standard ports.
-    Alternative,
-    /// 80 or 443.
-    Standard,
-}
-
 /// An address on which the old gateway accepts clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Listener {
     /// Empty for all addresses.
     pub(crate) host: String,
     pub(crate) reach: Reach,
-    pub(crate) port: Port,
+    pub(crate) port: u16,
+    pub(crate) is_tls: bool,
 }
 
 impl Listener {
@@ -60,28 +49,35 @@ impl Listener {
             Some(_) => Reach::Public,
             None => Reach::Private,
         };
-        let port = match port {
-            80 | 443 => Port::Standard,
-            8000 | 8080 | 8443 => Port::Alternative,
-            other => Port::Other(other),
-        };
         let host = if ip.is_some_and(|ip| ip.is_unspecified()) { "" } else { host };
-        Self { host: host.to_owned(), reach, port }
+        Self { host: host.to_owned(), reach, port, is_tls: port == 443 }
+    }
+
+    pub(crate) fn has_standard_port(&self) -> bool {
+        matches!(self.port, 80 | 443)
     }
 
     /// True if this listener is known to be at least as public as `other`. Two private addresses or
-    /// two unusual ports can't be compared.
+    /// two non-standard ports can't be compared.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         let by_address = match (self.reach, other.reach) {
             (Reach::Private | Reach::Public, Reach::Local) => return true,
             (Reach::Private, Reach::Private) => self.host == other.host,
             (own, other) => own >= other,
         };
-        let by_port = match (self.port, other.port) {
-            (Port::Other(own), Port::Other(other)) => own == other,
-            (own, other) => own >= other,
-        };
-        by_address && by_port
+        // Containers use these two in place of the standard ports.
+        let is_pair = matches!(
+            [(self.port, self.is_tls), (other.port, other.is_tls)],
+            [(8080, false), (8443, true)] | [(8443, true), (8080, false)]
+        );
+        by_address && (self.has_standard_port() || self.port == other.port || is_pair)
+    }
+
+    /// True if another listener of the same site is more public.
+    pub(crate) fn is_outranked(&self, all: &[Self]) -> bool {
+        // HTTP and HTTPS need two ports, so only the address tells them apart.
+        let mut rivals = all.iter().filter(|other| other.is_tls == self.is_tls || other.reach > self.reach);
+        rivals.any(|other| other.covers(self) && !self.covers(other))
     }
 }
 

@@ -106,8 +106,8 @@ pub fn traefik(
         }
         if exposure.entry_points.is_empty() || is_internal(router) {
             let text = format!(
-                "this router {INTERNAL}. If its entry point is for port 80 or 443, import the static config \
-                 too. Otherwise give it their entry point and `ipAllowList`, and import again"
+                "this router {INTERNAL}. To open it, import a static config in which its entry point has \
+                 the address `:80` or `:443`. Add `ipAllowList` unless it is for all clients"
             );
             traefik.output.skip(&router.position, unqualified(name), &text);
             continue;

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::{Manifests, hosts, name, refers_to};
 use crate::{
-    listener::{self, INTERNAL, Listener, Port, Reach},
+    listener::{self, INTERNAL, Listener, Reach},
     node::Node,
     rule::Rule,
 };
@@ -13,28 +13,40 @@ fn is_http(listener: &Node) -> bool {
     matches!(listener.text("protocol"), Some("HTTP" | "HTTPS"))
 }
 
+/// True if the name, the class or an annotation of a gateway asks for an internal load balancer.
+fn is_private(gateway: &Node) -> bool {
+    let words = ["internal", "private", "intranet", "rilb"];
+    let has_word = |text: &str| words.into_iter().any(|word| text.contains(word));
+    let class = gateway.at(&["spec", "gatewayClassName"]).and_then(Node::as_text).unwrap_or_default();
+    let owners = [gateway.get("metadata"), gateway.at(&["spec", "infrastructure"])];
+    let mut annotations = owners.into_iter().flatten().flat_map(|owner| owner.entries("annotations"));
+    let is_marker = |(key, value): (&str, &Node)| {
+        let key = key.rsplit('/').next().unwrap_or(key);
+        let value = value.as_text().unwrap_or_default().to_ascii_lowercase();
+        words.contains(&value.as_str()) || key.contains("balancer") && has_word(key) && value != "false"
+    };
+    has_word(name(gateway)) || has_word(class) || annotations.any(is_marker)
+}
+
 /// Returns the addresses of a listener of a gateway.
 fn addresses(gateway: &Node, listener: &Node) -> Vec<Listener> {
-    let port = listener.number("port").and_then(|port| u16::try_from(port).ok()).unwrap_or(80);
+    // A TCP route keeps a port of its own.
+    let port = listener.number("port").filter(|_| is_http(listener));
+    let port = port.and_then(|port| u16::try_from(port).ok()).unwrap_or(80);
     let given = gateway.get("spec").into_iter().flat_map(|spec| spec.list("addresses"));
     let ips = given.filter_map(|address| address.text("value")?.parse::<IpAddr>().ok());
     let mut all: Vec<Listener> =
         ips.map(|ip| Listener::parse(&SocketAddr::new(ip, port).to_string())).collect();
-    // Most gateways get their address from a controller, so only their names tell.
-    let class = gateway.at(&["spec", "gatewayClassName"]).and_then(Node::as_text).unwrap_or_default();
-    let names = format!("{} {class}", name(gateway));
+    // Most gateways get their address from a controller.
     if all.is_empty() {
         let mut any = Listener::parse(&port.to_string());
-        if ["internal", "private"].into_iter().any(|word| names.contains(word)) {
+        if is_private(gateway) {
             (any.host, any.reach) = (name(gateway).to_owned(), Reach::Private);
         }
         all.push(any);
     }
-    // A TCP route keeps a port of its own.
-    if !is_http(listener) {
-        all.iter_mut().for_each(|address| address.port = Port::Standard);
-    }
-    all
+    let is_tls = listener.text("protocol") == Some("HTTPS");
+    all.into_iter().map(|address| Listener { is_tls, ..address }).collect()
 }
 
 impl<'m> Manifests<'m> {
@@ -42,8 +54,9 @@ impl<'m> Manifests<'m> {
     /// others. Reports the route and returns `None` if it may be internal.
     pub(super) fn listeners(&mut self, route: &Node, spec: &Node) -> Option<Vec<&'m Node>> {
         let is_http_route = matches!(route.text("kind"), Some("HTTPRoute" | "GRPCRoute"));
-        let mut attached: Vec<(&'m Node, Vec<Listener>)> = Vec::new();
-        let (mut own, mut all) = (Vec::<Listener>::new(), Vec::<Listener>::new());
+        let fits = |listener: &Node| is_http(listener) == is_http_route && hosts(spec, &[listener]).is_some();
+        let mut attached: Vec<(&'m Node, Listener)> = Vec::new();
+        let mut all = Vec::<Listener>::new();
         for &(_, gateway) in self.objects.iter().filter(|(kind, _)| *kind == "Gateway") {
             for listener in gateway.get("spec").into_iter().flat_map(|spec| spec.list("listeners")) {
                 let is_parent = |parent: &Node| {
@@ -54,28 +67,30 @@ impl<'m> Manifests<'m> {
                 let found = addresses(gateway, listener);
                 all.extend(found.iter().filter(|_| is_http(listener)).cloned());
                 if spec.list("parentRefs").iter().any(is_parent) {
-                    let fits = is_http(listener) == is_http_route && hosts(spec, &[listener]).is_some();
-                    own.extend(found.iter().filter(|_| fits).cloned());
-                    attached.push((listener, found));
+                    attached.extend(found.into_iter().map(|address| (listener, address)));
                 }
             }
         }
-        if listener::is_internal(&own, &all) {
-            let text = format!("this route {INTERNAL}. To publish it, write it by hand with a policy `ip`");
+        let fitting = || attached.iter().filter(|(listener, _)| fits(listener));
+        let own: Vec<Listener> = fitting().map(|(_, address)| address.clone()).collect();
+        let mut kept: Vec<&'m Node> = Vec::new();
+        for (listener, address) in &attached {
+            let site = fitting().filter(|(other, _)| other.text("hostname") == listener.text("hostname"));
+            let site: Vec<Listener> = site.map(|(_, address)| address.clone()).collect();
+            if !listener::is_internal(&site, &all) && !address.is_outranked(&own) {
+                kept.push(*listener);
+            }
+        }
+        kept.dedup_by(|one, other| std::ptr::eq(*one, *other));
+        if !own.is_empty() && !kept.iter().copied().any(fits) {
+            let text = format!(
+                "this route {INTERNAL}. To open it, import it in a file with only its own gateway and \
+                 listener. Add a policy `ip` unless it is for all clients"
+            );
             self.output.skip(&route.position, name(route), &text);
             return None;
         }
         self.output.report_reach(&own, &all, &Rule::new(name(route), &route.position));
-        let is_outranked = |one: &Listener| own.iter().any(|other| other.covers(one) && !one.covers(other));
-        let (lesser, widest): (Vec<_>, Vec<_>) =
-            attached.into_iter().partition(|(_, found)| found.iter().all(is_outranked));
-        // HTTPS for a host that is public anyway opens nothing.
-        let adds_only_tls = |(one, _): &&(&Node, Vec<Listener>)| {
-            one.text("protocol") == Some("HTTPS")
-                && widest.iter().any(|(other, _)| other.text("hostname") == one.text("hostname"))
-        };
-        Some(
-            widest.iter().chain(lesser.iter().filter(adds_only_tls)).map(|(listener, _)| *listener).collect(),
-        )
+        Some(kept)
     }
 }

@@ -6,19 +6,22 @@ use serde_json::json;
 
 use super::{
     Nginx, Scope,
-    listen::{all_listeners, forwards, is_marked_default, is_tls, listeners, ports},
+    listen::{forwards, has_port, is_marked_default, listeners, split_internal},
     location, names, reply,
     syntax::Directive,
 };
 use crate::{
     Effect, host,
-    listener::{self, INTERNAL, Listener},
+    listener::{INTERNAL, Listener},
     output::Output,
     path::Path,
     report::Origin,
     rule::{Condition, Rule},
     text,
 };
+
+const HOW_TO_OPEN: &str = "To open it, set `listen 80;` or `listen 443 ssl;` in a copy of the config, and \
+    import that. Add `allow` and `deny` unless it is for all clients";
 
 /// A server of nginx.
 #[derive(Debug)]
@@ -76,21 +79,16 @@ fn describe_unsupported(names: &[String]) -> String {
     format!("`server_name {}` can't be matched. {advice}", names.join(" "))
 }
 
-fn has_usual_port(server: &Directive) -> bool {
-    ports(server).iter().any(|port| matches!(port, 80 | 443))
-}
-
 impl<'n> Server<'n> {
     /// Returns the servers that Phalanx can distinguish.
     pub(super) fn read(http: &'n [Directive], output: &mut Output) -> Vec<Self> {
         let all: Vec<&Directive> = http.iter().filter(|directive| directive.name == "server").collect();
-        let everywhere = all_listeners(&all);
-        let (internal, public): (Vec<&Directive>, Vec<&Directive>) =
-            all.into_iter().partition(|node| listener::is_internal(&listeners(node), &everywhere));
+        let everywhere: Vec<Listener> = all.iter().copied().flat_map(listeners).collect();
+        let (internal, public) = split_internal(&all);
         let domains = &output.options.domains;
         let mut candidates: Vec<Self> = public.iter().map(|node| Self::new(node, &public, domains)).collect();
         // If servers share a host, the usual ports win, and then the servers that forward.
-        candidates.sort_by_key(|server| match has_usual_port(server.node) {
+        candidates.sort_by_key(|server| match has_port(server.node, 80) || has_port(server.node, 443) {
             true => 0,
             false => 1 + u8::from(!forwards(server.node)),
         });
@@ -103,10 +101,7 @@ impl<'n> Server<'n> {
             if server.is_internal
                 && (server.hosts.is_empty() || servers.iter().any(|one| one.serves(&server)))
             {
-                let text = format!(
-                    "this server {INTERNAL}. To publish it, give it a host of its own, their `listen`, and \
-                     `allow` and `deny`. Then import again"
-                );
+                let text = format!("this server {INTERNAL}. It needs a host of its own. {HOW_TO_OPEN}");
                 skip(node, &name, &text, output);
                 continue;
             }
@@ -179,11 +174,11 @@ impl<'n> Server<'n> {
     }
 
     fn new(node: &'n Directive, all: &[&Directive], domains: &[String]) -> Self {
-        let listens: Vec<&Directive> = node.all("listen").collect();
+        let own = listeners(node);
         let is_all_tls = node.all("ssl").any(|ssl| ssl.first() == "on");
         // nginx sends unknown hosts to a port's `default_server`, or else to its first server.
-        let is_default = ports(node).iter().any(|port| {
-            let mut sharing = all.iter().copied().filter(|other| ports(other).contains(port));
+        let is_default = own.iter().any(|listener| {
+            let mut sharing = all.iter().copied().filter(|other| has_port(other, listener.port));
             let marked = sharing.clone().find(|other| is_marked_default(other));
             marked.or_else(|| sharing.next()).is_some_and(|default| std::ptr::eq(default, node))
         });
@@ -193,13 +188,13 @@ impl<'n> Server<'n> {
             unsupported: Vec::new(),
             is_default,
             is_internal: false,
-            accepts_plain: !is_all_tls && (listens.is_empty() || !listens.iter().copied().all(is_tls)),
-            accepts_tls: is_all_tls || listens.iter().copied().any(is_tls),
+            accepts_plain: !is_all_tls && own.iter().any(|one| !one.is_tls),
+            accepts_tls: is_all_tls || own.iter().any(|one| one.is_tls),
         };
         // nginx prefers exact names and wildcards at the start to all other forms.
         let is_shadowed = |found: &String| {
             let others = all.iter().filter(|other| {
-                !std::ptr::eq(**other, node) && ports(other).iter().any(|port| ports(node).contains(port))
+                !std::ptr::eq(**other, node) && own.iter().any(|one| has_port(other, one.port))
             });
             let mut names =
                 others.flat_map(|other| other.all("server_name")).flat_map(|names| &names.arguments);
@@ -330,8 +325,10 @@ impl<'n> Nginx<'n> {
             }
             rule.conditions.iter_mut().for_each(|condition| condition.scheme = condition.scheme.or(scheme));
             if server.is_internal {
-                let text = format!("this server {INTERNAL}. To open it, add a policy `ip` for its clients");
-                rule.close_without_fallback(&server.node.position, text);
+                rule.close_without_fallback(
+                    &server.node.position,
+                    format!("this server {INTERNAL}. {HOW_TO_OPEN}"),
+                );
             }
         }
         rules

@@ -8,7 +8,7 @@ use crate::{
     Effect, SourcePosition,
     address::Address,
     field::put,
-    listener::{Listener, Reach},
+    listener::{self, Listener, Reach},
     path::Path,
     rule::{Condition, Rewrite, Rule, Treatment},
 };
@@ -46,10 +46,11 @@ impl Output {
                 "the old gateway accepts clients only at `{host}`. Give the nodes such an address too: \
                  `proxy` and `proxy_tls`"
             );
-            self.report_step(&rule.position, text);
-        } else if !host.is_empty() && all.iter().any(is_other) {
+            self.report(Effect::Step, &rule.position, &text, rule);
+        } else if !host.is_empty() && all.iter().any(is_other) || listener::is_internal(own, all) {
+            let place = if host.is_empty() { format!("port {}", widest.port) } else { format!("`{host}`") };
             let text = format!(
-                "clients reached this only at `{host}`, and now reach it at all addresses of the nodes. If a \
+                "clients reached this only at {place}, and now reach it at all addresses of the nodes. If a \
                  firewall protected it, add a policy `ip`"
             );
             self.report(Effect::Breaking, &rule.position, &text, rule);

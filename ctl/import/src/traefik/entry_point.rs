@@ -3,7 +3,7 @@
 use super::texts;
 use crate::{
     Effect,
-    listener::{self, Listener, Port},
+    listener::{self, Listener},
     node::Node,
     output::Output,
     rule::Rule,
@@ -25,8 +25,11 @@ fn find_listener(name: &str, settings: &Node) -> Listener {
         "" => name,
         address => address,
     });
-    if is_usual {
-        listener.port = listener.port.max(Port::Alternative);
+    listener.is_tls |= listener.port == 8443;
+    // The usual names stand in for the standard ports, unless an entry point has one.
+    let mut all = settings.entries("entrypoints").map(|(_, config)| address(Some(config)));
+    if is_usual && !all.any(|one| standard_port(one).is_some()) {
+        listener.port = 80;
     }
     listener
 }
@@ -40,11 +43,15 @@ fn usual_listeners(settings: &Node) -> Vec<Listener> {
     known.map(|(name, _)| find_listener(name, settings)).collect()
 }
 
+fn standard_port(address: &str) -> Option<u16> {
+    let listener = Listener::parse(address);
+    (listener.has_standard_port() && address.ends_with(&listener.port.to_string())).then_some(listener.port)
+}
+
 /// Tells by its port, or else by its name, whether an entry point is for HTTPS or for HTTP.
 fn is_secure(name: &str, address: &str) -> Option<bool> {
-    match address.rsplit(':').next() {
-        Some("80") => Some(false),
-        Some("443") => Some(true),
+    match standard_port(address) {
+        Some(port) => Some(port == 443),
         _ if PLAIN.contains(&name) => Some(false),
         _ => SECURE.contains(&name).then_some(true),
     }
@@ -187,8 +194,9 @@ impl<'e> Exposure<'e> {
 
     /// Reports a router with addresses of its own, or that expects TLS on the port for plain HTTP.
     pub(super) fn report_listeners(&self, settings: &Node, rule: &Rule, output: &mut Output) {
-        let addresses = self.entry_points.iter().map(|one| address(one.config));
-        let own: Vec<Listener> = addresses.filter(|one| !one.is_empty()).map(Listener::parse).collect();
+        let addresses = self.entry_points.iter().map(|one| address(one.config)).filter(|one| !one.is_empty());
+        // The ports were compared when the router was opened.
+        let own: Vec<Listener> = addresses.map(|one| Listener { port: 80, ..Listener::parse(one) }).collect();
         output.report_reach(&own, &usual_listeners(settings), rule);
         let is_plain = !self.entry_points.is_empty() && self.entry_points.iter().all(|one| !one.is_secure);
         if is_plain && self.scheme == Some("https") {

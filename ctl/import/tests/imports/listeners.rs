@@ -6,13 +6,14 @@ use serde_json::json;
 use crate::config;
 
 /// Two addresses, and whether the site at each of them is opened.
-const PAIRS: [(&str, &str, [bool; 2]); 14] = [
+const PAIRS: [(&str, &str, [bool; 2]); 15] = [
     ("203.0.113.5:80", "10.0.0.5:80", [true, false]),
     ("0.0.0.0:80", "100.100.1.1:80", [true, false]),
     ("[::]:80", "[fd00::5]:80", [true, false]),
     ("[::]:80", "[::1]:80", [true, false]),
     ("0.0.0.0:80", "0.0.0.0:8080", [true, false]),
-    ("0.0.0.0:8080", "0.0.0.0:9000", [true, false]),
+    ("0.0.0.0:8080", "0.0.0.0:9000", [false, false]),
+    ("0.0.0.0:8080", "0.0.0.0:8000", [false, false]),
     ("0.0.0.0:3000", "127.0.0.1:80", [true, false]),
     ("10.0.0.5:80", "10.0.0.5:8081", [true, false]),
     ("10.0.0.5:80", "192.168.0.5:80", [false, false]),
@@ -48,6 +49,8 @@ fn effect(imported: &Imported, part: &str) -> Option<Effect> {
 fn nginx_opens_only_the_most_public_servers() {
     let own = [
         ("80", "unix:/run/b.sock", [true, false]),
+        ("8080", "8443 ssl", [true, true]),
+        ("8080", "8443", [false, false]),
         ("*:80", "intranet:80", [true, false]),
         ("80", "10.0.0.5 default_server", [true, false]),
         ("80", "10.0.0.5:80; listen 203.0.113.5:80", [true, true]),
@@ -56,7 +59,11 @@ fn nginx_opens_only_the_most_public_servers() {
     for (a, b, want) in PAIRS.into_iter().chain(own) {
         let imported = nginx(&format!("listen {a}"), &format!("listen {b}"));
         assert_eq!(opened(&imported), want, "{a} {b}");
-        assert_eq!(effect(&imported, "may be internal").is_some(), want != [true, true], "{a} {b}");
+        assert_eq!(
+            effect(&imported, "To open it, set `listen 80;`").is_some(),
+            want != [true, true],
+            "{a} {b}"
+        );
     }
 }
 
@@ -110,5 +117,47 @@ fn an_open_server_that_gains_clients_is_reported() {
         ("80", "443 ssl", "has only TLS", Some(Effect::Changed)),
     ] {
         assert_eq!(effect(&nginx(&format!("listen {a}"), &format!("listen {b}")), part), want, "{a} {b}");
+    }
+}
+
+#[test]
+fn a_server_that_does_not_forward_closes_only_loopback_sites() {
+    let redirect = "listen 80 default_server; return 301 https://$host$request_uri;";
+    for (listen, other, is_open, part) in [
+        ("10.0.0.5:80", "listen 8080; location /healthz { return 200; }", true, "only at `10.0.0.5`"),
+        ("10.0.0.5:443", redirect, true, "only at `10.0.0.5`"),
+        ("8081", "listen 80; server_name b.example; root /www;", true, "only at port 8081"),
+        ("127.0.0.1:80", "listen 80; server_name b.example; root /www;", false, "may be internal"),
+    ] {
+        let site = format!("listen {listen}; server_name a.example; location / {{ proxy_pass http://a; }}");
+        let text = format!("server {{ {site} }} server {{ {other} }}");
+        let imported = import::nginx("n", &text, &|_: &str| Vec::new(), &Options::default()).unwrap();
+        assert_eq!(opened(&imported), [is_open, false], "{text}");
+        assert!(effect(&imported, part).is_some(), "{text}");
+    }
+}
+
+#[test]
+fn a_gateway_with_an_internal_load_balancer_is_not_opened() {
+    let manifests = |name: &str, class: &str, annotation: &str| {
+        format!(
+            "kind: Gateway\nmetadata: {{name: {name}, annotations: {{{annotation}}}}}\n\
+             spec: {{gatewayClassName: {class}, listeners: [{{port: 80, protocol: HTTP}}]}}\n---\n\
+             kind: HTTPRoute\nmetadata: {{name: {name}}}\n\
+             spec: {{parentRefs: [{{name: {name}}}], hostnames: [{name}.example], \
+             rules: [{{backendRefs: [{{name: {name}}}]}}]}}\n"
+        )
+    };
+    for (class, annotation, is_open) in [
+        ("gke-l7-rilb", "", false),
+        ("x", "service.beta.kubernetes.io/aws-load-balancer-scheme: internal", false),
+        ("x", "service.beta.kubernetes.io/aws-load-balancer-scheme: internet-facing", true),
+        ("x", "service.beta.kubernetes.io/azure-load-balancer-internal: 'true'", false),
+        ("x", "service.beta.kubernetes.io/azure-load-balancer-internal: 'false'", true),
+        ("x", "networking.gke.io/load-balancer-type: Internal", false),
+    ] {
+        let text = format!("{}---\n{}", manifests("a", "x", ""), manifests("b", class, annotation));
+        let imported = import::gateway_api("g", &text, &Options::default()).unwrap();
+        assert_eq!(opened(&imported), [true, is_open], "{class} {annotation}");
     }
 }
