@@ -42,6 +42,8 @@ pub use crate::{
 pub struct Options {
     /// The URL of the old gateway, without a path. Routes that can't be translated forward to it.
     pub old_gateway: Option<String>,
+    /// The file to which the caller writes [`Imported::credentials`].
+    pub credentials_file: Option<String>,
     /// Most gateways compare path prefixes as strings: `/a` also matches `/ab`. If true, translated
     /// routes match only whole segments, which makes them simpler.
     pub whole_segments: bool,

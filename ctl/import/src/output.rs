@@ -199,9 +199,12 @@ impl Output {
         }
         let count = self.script.iter().filter(|command| command.starts_with("gwctl ")).count();
         if count > 0 {
+            let step = match &self.options.credentials_file {
+                Some(file) => format!("run `sh {}`", text::shell(file)),
+                None => "write them to a script with `--credentials FILE`, and run it".to_owned(),
+            };
             let text = format!(
-                "keys and certificates ({count}) are not part of the document: write them to a script with \
-                 `--credentials FILE`, and run it after `gwctl apply`"
+                "keys and certificates ({count}) are not part of the document: {step} after `gwctl apply`"
             );
             self.findings.add(Effect::Step, &self.start, text);
         }

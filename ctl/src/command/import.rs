@@ -122,6 +122,7 @@ impl Command {
         let file = if common.file == "-" { "standard input" } else { &common.file };
         let mut options = Options {
             old_gateway: common.old_gateway.clone(),
+            credentials_file: common.credentials.as_ref().map(|file| file.display().to_string()),
             whole_segments: common.whole_segments,
             ..Options::default()
         };

@@ -75,17 +75,19 @@ impl<'n> Nginx<'n> {
         self.limits(rule, scope);
         self.responses(rule, scope);
         let own = |name: &str| scope.own_one(name);
+        let advice =
+            self.output.options.old_gateway.as_ref().map_or(WEB_SERVER_ADVICE, |_| "Keep nginx for it");
         if let Some(pass) = own("proxy_pass").or_else(|| own("grpc_pass")) {
             self.cache(rule, scope);
             self.pass(pass, rule, scope);
         } else if let Some(pass) = OTHER_PROTOCOLS.iter().find_map(|name| own(name)) {
-            rule.close(&pass.position, format!("`{}` does not speak HTTP. {WEB_SERVER_ADVICE}", pass.name));
+            rule.close(&pass.position, format!("`{}` does not speak HTTP. {advice}", pass.name));
         } else if own("stub_status").is_some() {
             rule.close(&location.position, "nodes have metrics of their own, at `/metrics` of the admin API");
         } else if let Some(files) = own("try_files") {
-            rule.close(&files.position, format!("nginx looks for files first. {WEB_SERVER_ADVICE}"));
+            rule.close(&files.position, format!("nginx looks for files first. {advice}"));
         } else if rule.treatment.action.is_empty() {
-            rule.close(&location.position, format!("nginx serves files here. {WEB_SERVER_ADVICE}"));
+            rule.close(&location.position, format!("nginx serves files here. {advice}"));
         }
     }
 

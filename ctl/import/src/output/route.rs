@@ -149,7 +149,9 @@ impl Output {
             }
         };
         if !action.is_empty() {
-            comments.push(format!("When this is solved, replace `{field}` by:"));
+            let is_complete = action.contains_key("upstream") || rule.treatment.responds_directly();
+            let rest = if is_complete { "" } else { " an `upstream` of your own, and" };
+            comments.push(format!("When this is solved, replace `{field}` by{rest}:"));
             let text = yaml::to_string(&action).unwrap_or_default();
             comments.extend(text.lines().map(|line| format!("  {line}")));
         }

@@ -99,6 +99,7 @@ fn closed_routes_forward_to_the_old_gateway() {
     let routes = &imported.value["routes"];
     assert_eq!(routes["www.example-php"]["upstream"], "old-gateway");
     assert_eq!(imported.value["upstreams"]["old-gateway"]["targets"][0]["address"], "10.0.0.5:8080");
+    assert!(!imported.document.contains("--old-gateway"));
     // The old gateway does not see the client's address.
     let admin = &translate("nginx.conf", &Options::default()).value["routes"]["www.example-admin"];
     assert!(admin["policies"].as_array().unwrap().contains(&"ip".into()));
@@ -131,4 +132,11 @@ fn a_named_provider_replaces_only_credentials_that_the_file_lacks() {
     // This file accepts only one client of the provider.
     let one_client = "{username: app, jwt_secrets: [{key: app, secret: a}]}";
     assert_eq!(import(Some("https://idp.example"), one_client), (true, false));
+}
+
+#[test]
+fn the_report_names_the_script() {
+    let options = Options { credentials_file: Some("keys.sh".to_owned()), ..Options::default() };
+    let document = translate("kong.yml", &options).document;
+    assert!(document.contains("run `sh keys.sh`") && !document.contains("--credentials"));
 }
