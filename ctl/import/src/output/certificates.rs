@@ -12,8 +12,14 @@ const ACME_FOLDERS: [&str; 6] = ["letsencrypt", "certbot", "acme.sh", "acme", "d
 /// The maximum number of hosts in a certificate of Let's Encrypt.
 const ACME_HOSTS_MAX: usize = 100;
 
-const ORDERED: &str = "the script lets the cluster order and renew certificates at Let's Encrypt. All their \
-    hosts must lead to the nodes, or else need DNS-01. Check with `gwctl doctor`";
+/// Top-level domains for which no public authority issues certificates.
+const PRIVATE_DOMAINS: &str =
+    "arpa consul corp home internal intranet invalid lan local localdomain localhost private svc test";
+
+fn is_public(name: &str) -> bool {
+    let is_private = |top: &str| PRIVATE_DOMAINS.split(' ').any(|domain| domain == top);
+    name.parse::<IpAddr>().is_err() && name.rsplit_once('.').is_some_and(|(_, top)| !is_private(top))
+}
 
 /// A certificate of the old gateway.
 #[derive(Debug)]
@@ -78,10 +84,15 @@ impl Output {
             std::mem::take(&mut self.certificates)
         {
             let name = self.certificate_name(&preferred_name);
-            hosts
-                .retain(|name| host::is_valid(name) && name.contains('.') && name.parse::<IpAddr>().is_err());
+            hosts.retain(|name| host::is_valid(name));
             hosts.sort();
             hosts.dedup();
+            for host in hosts.extract_if(.., |host| is_acme && !is_public(host)) {
+                let text = format!(
+                    "`{host}` is not a public name, so ACME leaves it out. Give it its own certificate"
+                );
+                self.report_step(&position, text);
+            }
             let options: String = hosts.iter().map(|host| format!(" --host {}", text::shell(host))).collect();
             let (add, set) =
                 (format!("gwctl certificate add {name}"), format!("gwctl certificate set {name}"));
@@ -100,7 +111,11 @@ impl Output {
                 let create =
                     if files.is_empty() { format!("{add} --acme{options} || ") } else { String::new() };
                 commands.push(format!("{create}{set} --acme{options}"));
-                self.report_step(&position, ORDERED);
+                let renew = format!("gwctl certificate renew {name}");
+                commands.push(format!("echo 'After the DNS change, run: {renew}'"));
+                let text =
+                    format!("the script turns on ACME (Let's Encrypt). After the DNS change, run `{renew}`");
+                self.report_step(&position, text);
             }
             self.script.extend((!commands.is_empty()).then(|| commands.join("\n")));
         }

@@ -27,11 +27,14 @@ fn reports(imported: &Imported, part: &str) -> bool {
 #[test]
 fn a_certificate_of_an_acme_client_is_stored_and_then_renewed_for_all_its_hosts() {
     for folder in ["/etc/letsencrypt/live/a", "/root/.acme.sh/a", "/var/lib/dehydrated/certs", "/srv/.lego"] {
-        let imported = nginx(folder, &["a.example", "b.example localhost 192.0.2.1"]);
+        let imported = nginx(folder, &["a.example", "b.example localhost 192.0.2.1 c.internal d.home.arpa"]);
         let store = format!("gwctl certificate set a.example --chain {folder}/c.pem --key {folder}/k.pem");
         let order = "gwctl certificate set a.example --acme --host a.example --host b.example";
         assert_eq!(commands(&imported), [store.as_str(), order]);
         assert!(!reports(&imported, "nothing renews"));
+        assert!(reports(&imported, "`c.internal` is not a public name"));
+        let renew = "gwctl certificate renew a.example";
+        assert!(reports(&imported, renew) && imported.credentials.contains(renew));
         assert_eq!((imported.routes, imported.closed), (2, 0));
     }
 }
