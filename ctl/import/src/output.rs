@@ -19,7 +19,7 @@ use crate::{
     text,
 };
 
-/// The kinds of objects in their order in the document.
+/// The kinds of objects in their order in the document. Certificates are only in the script.
 const KINDS: [Kind; 6] =
     [Kind::Upstream, Kind::Policy, Kind::Group, Kind::Consumer, Kind::Route, Kind::TcpRoute];
 
@@ -237,7 +237,7 @@ impl Output {
 
     fn value(&self) -> Value {
         let mut top = Map::from_iter([("version".to_owned(), json!(1))]);
-        for ((kind, name), object) in &self.objects {
+        for ((kind, name), object) in self.objects.iter().filter(|((kind, _), _)| KINDS.contains(kind)) {
             let kind = top.entry(kind.plural()).or_insert_with(|| json!({}));
             kind[name.as_str()] = object.value.clone();
         }

@@ -99,7 +99,8 @@ impl<'k> Kong<'k> {
                 .filter_map(|sni| sni.text("name").or_else(|| sni.as_text()).map(str::to_owned))
                 .collect();
             let name = hosts.first().map(|host| text::name(host)).filter(|name| !name.is_empty());
-            let name = name.unwrap_or_else(|| format!("certificate-{}", at + 1));
+            let name =
+                self.output.certificate_name(&name.unwrap_or_else(|| format!("certificate-{}", at + 1)));
             self.output.report_no_renewal(&certificate.position);
             // The chain needs a temporary file, because standard input carries the key.
             let file = "[ -n \"${chain:-}\" ] || { chain=$(mktemp); trap 'rm -f \"$chain\"' EXIT; }\ncat > \"$chain\"";

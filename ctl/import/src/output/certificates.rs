@@ -121,14 +121,8 @@ impl Output {
         }
     }
 
-    /// Returns a name that no command of the script has yet.
-    fn certificate_name(&self, preferred_name: &str) -> String {
-        let first = self.unique_name(Kind::Certificate, preferred_name);
-        let is_free = |name: &String| {
-            let start = format!("gwctl certificate set {name} ");
-            !self.script.iter().any(|command| command.contains(&start))
-        };
-        let more = (2..).map(|number| format!("{first}-{number}"));
-        std::iter::once(first.clone()).chain(more).find(is_free).unwrap_or_default()
+    /// Reserves a name for a certificate of the script.
+    pub(crate) fn certificate_name(&mut self, preferred_name: &str) -> String {
+        self.add(Kind::Certificate, preferred_name, serde_json::Value::Null, Vec::new())
     }
 }
