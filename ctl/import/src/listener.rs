@@ -53,10 +53,6 @@ impl Listener {
         Self { host: host.to_owned(), reach, port, is_tls: port == 443 }
     }
 
-    pub(crate) fn has_standard_port(&self) -> bool {
-        matches!(self.port, 80 | 443)
-    }
-
     /// True if this listener is known to be at least as public as `other`. Two private addresses or
     /// two non-standard ports can't be compared.
     pub(crate) fn covers(&self, other: &Self) -> bool {
@@ -70,7 +66,7 @@ impl Listener {
             [(self.port, self.is_tls), (other.port, other.is_tls)],
             [(8080, false), (8443, true)] | [(8443, true), (8080, false)]
         );
-        by_address && (self.has_standard_port() || self.port == other.port || is_pair)
+        by_address && (matches!(self.port, 80 | 443) || self.port == other.port || is_pair)
     }
 
     /// True if another listener of the same site is more public.

@@ -7,11 +7,7 @@ impl Manifests<'_> {
     /// Reports the setup that gateways need besides routes.
     pub(super) fn report_gateways(&mut self) {
         let gateways = self.objects.iter().filter(|(kind, _)| *kind == "Gateway");
-        for (at, (_, gateway)) in gateways.enumerate() {
-            if at > 0 {
-                let text = "the routes of all gateways have the same addresses here. Protect internal ones with a policy `ip`";
-                self.output.findings.add(Effect::Breaking, &gateway.position, text);
-            }
+        for (_, gateway) in gateways {
             let listeners = gateway.get("spec").into_iter().flat_map(|spec| spec.list("listeners"));
             for secret in listeners
                 .filter_map(|listener| listener.get("tls"))
@@ -33,6 +29,10 @@ impl Manifests<'_> {
             *kind == "Gateway" && parents.iter().any(|parent| refers_to(parent, route, gateway))
         });
         let gateways: Vec<&Node> = gateways.map(|(_, gateway)| *gateway).collect();
+        if self.objects.iter().filter(|(kind, _)| *kind == "Gateway").count() > gateways.len() {
+            let text = "the routes of all gateways have the same addresses here. Protect internal ones with a policy `ip`";
+            self.output.report(Effect::Breaking, &route.position, text, rule);
+        }
         let of_gateways = gateways.iter().filter_map(|gateway| gateway.at(&["spec", "tls", "frontend"]));
         let of_listeners =
             listeners.iter().filter_map(|listener| listener.at(&["tls", "frontendValidation"]));

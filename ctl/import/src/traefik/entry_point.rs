@@ -43,9 +43,10 @@ fn usual_listeners(settings: &Node) -> Vec<Listener> {
     known.map(|(name, _)| find_listener(name, settings)).collect()
 }
 
+/// Returns the port if the address names 80 or 443.
 fn standard_port(address: &str) -> Option<u16> {
-    let listener = Listener::parse(address);
-    (listener.has_standard_port() && address.ends_with(&listener.port.to_string())).then_some(listener.port)
+    let port = Listener::parse(address).port;
+    (matches!(port, 80 | 443) && address.ends_with(&format!(":{port}"))).then_some(port)
 }
 
 /// Tells by its port, or else by its name, whether an entry point is for HTTPS or for HTTP.

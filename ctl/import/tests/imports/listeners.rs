@@ -159,5 +159,7 @@ fn a_gateway_with_an_internal_load_balancer_is_not_opened() {
         let text = format!("{}---\n{}", manifests("a", "x", ""), manifests("b", class, annotation));
         let imported = import::gateway_api("g", &text, &Options::default()).unwrap();
         assert_eq!(opened(&imported), [true, is_open], "{class} {annotation}");
+        let note = imported.findings.iter().find(|finding| finding.text.contains("all gateways"));
+        assert_eq!(note.unwrap().routes.len(), 1 + usize::from(is_open));
     }
 }
