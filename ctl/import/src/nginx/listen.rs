@@ -33,10 +33,16 @@ pub(super) fn forwards(server: &Directive) -> bool {
     server.contains(&|directive: &Directive| directive.name.ends_with("_pass"))
 }
 
+/// True if the server forwards requests, or serves the files of a whole site.
+fn is_site(server: &Directive) -> bool {
+    let mut blocks = server.all("location").filter(|location| location.first() == "/").chain([server]);
+    forwards(server) || blocks.any(|block| block.all("root").chain(block.all("try_files")).next().is_some())
+}
+
 /// Splits servers into those that may be internal, and the others. Redirects and health checks say
-/// little about the clients of a site, so servers that don't forward outrank only loopback addresses.
+/// little about the clients of a site, so servers that are no sites outrank only loopback addresses.
 pub(super) fn split_internal<'n>(all: &[&'n Directive]) -> (Vec<&'n Directive>, Vec<&'n Directive>) {
-    let sites: Vec<Listener> = all.iter().copied().filter(|one| forwards(one)).flat_map(listeners).collect();
+    let sites: Vec<Listener> = all.iter().copied().filter(|one| is_site(one)).flat_map(listeners).collect();
     let is_local = |server: &Directive| listeners(server).iter().all(|one| one.reach == Reach::Local);
     let is_all_local = all.iter().copied().all(is_local);
     let is_internal = |server: &&Directive| {

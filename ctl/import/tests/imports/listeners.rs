@@ -121,13 +121,13 @@ fn an_open_server_that_gains_clients_is_reported() {
 }
 
 #[test]
-fn a_server_that_does_not_forward_closes_only_loopback_sites() {
+fn a_server_that_is_no_site_closes_only_loopback_sites() {
     let redirect = "listen 80 default_server; return 301 https://$host$request_uri;";
     for (listen, other, is_open, part) in [
         ("10.0.0.5:80", "listen 8080; location /healthz { return 200; }", true, "only at `10.0.0.5`"),
         ("10.0.0.5:443", redirect, true, "only at `10.0.0.5`"),
-        ("8081", "listen 80; server_name b.example; root /www;", true, "only at port 8081"),
-        ("127.0.0.1:80", "listen 80; server_name b.example; root /www;", false, "may be internal"),
+        ("8081", "listen 80; server_name b.example; root /www;", false, "may be internal"),
+        ("127.0.0.1:80", redirect, false, "may be internal"),
     ] {
         let site = format!("listen {listen}; server_name a.example; location / {{ proxy_pass http://a; }}");
         let text = format!("server {{ {site} }} server {{ {other} }}");
