@@ -74,7 +74,15 @@ fn format_unprotected(verb: &str, unprotected: &[Unprotected]) -> String {
 
 /// Says in one line which requests lose which policies.
 pub(super) fn describe_loss(loss: &Unprotected) -> String {
-    format!("{loss}: {} of recent requests{}", format::share(loss.share), format_example(&loss.examples))
+    match loss.examples.first() {
+        // A share of 0 would read as harmless, but only means that there was no traffic.
+        Some(request) if loss.share <= 0.0 => format!("{loss}: for example {}", sanitize(request)),
+        _ => format!(
+            "{loss}: {} of recent requests{}",
+            format::share(loss.share),
+            format_example(&loss.examples)
+        ),
+    }
 }
 
 /// Formats the most frequent request as the end of a line.

@@ -223,7 +223,8 @@ pub struct Reroute {
     pub examples: Vec<String>,
 }
 
-/// Requests that would lose a protection: the need for a credential, or an `allow` or `deny` list.
+/// Requests that would lose a protection: the need for a credential, an `allow` or `deny` list, or
+/// a policy that controls access or checks their content.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Unprotected {
     /// The route that takes the requests now.

@@ -264,7 +264,7 @@ function review(dialog, plan, back) {
       notice(
         "warn",
         `Requests would lose a protection: ${from} → ${to} loses ${policies.join(", ")}. `,
-        `They are ${percent(share)} of recent requests:`,
+        share > 0 ? `They are ${percent(share)} of recent requests:` : "For example:",
         h("ul", {}, examples.map((request) => h("li", {}, h("code", {}, request)))),
       )
     ),

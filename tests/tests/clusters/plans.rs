@@ -50,11 +50,10 @@ fn plans_name_paths_that_lose_their_protection_before_anybody_calls_them() {
     let file = dir.path().join("new.json");
     std::fs::write(&file, document(json!({"cards": route("/pay/cards", &[])}))).unwrap();
     let planned = gwctl.must(&format!("plan -f {}", file.display()));
-    let line =
-        "  pay -> cards loses the policy keys: 0.0 % of recent requests, such as GET any.invalid/pay/cards\n";
+    let line = "  pay -> cards loses the policy keys: for example GET /pay/cards\n";
     assert!(planned.contains(line), "{planned}");
 
-    let examples = ["GET any.invalid/pay", "GET any.invalid/pay/{id}"];
+    let examples = ["GET /pay", "GET /pay/{id}"];
     let expected =
         json!([{"from": "pay", "to": "all", "policies": ["keys"], "share": 0.0, "examples": examples}]);
     for (method, path, body) in [

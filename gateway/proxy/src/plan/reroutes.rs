@@ -49,12 +49,11 @@ impl Plan {
                 moved.entry(names).or_default().add(request, is_real);
             }
             let Some((from, to)) = from.zip(to) else { return };
-            let (mut lost, kept) = (protections(&old_policies, from), protections(&new_policies, to));
-            lost.retain(|protection, _| !kept.contains_key(protection));
+            let lost = find_lost(protections(&old_policies, from), &protections(&new_policies, to));
             if !lost.is_empty() {
                 let (policies, tally) =
                     opened.entry((from.route.name.clone(), to.route.name.clone())).or_default();
-                policies.extend(lost.into_values().flatten());
+                policies.extend(lost);
                 tally.add(request, is_real);
             }
         };
@@ -100,25 +99,49 @@ enum Protection {
     Caller,
     /// A policy of this stage has entries in this field: `allow` or `deny`.
     List(Stage, &'static str),
+    /// A policy of this stage, which controls access.
+    Access(Stage),
+    /// A policy of this type, which checks the content of requests.
+    Content(String),
 }
 
-/// Returns the protections of a request, each with the policies that give it.
-fn protections(policies: &Affected<'_>, matched: Matched<'_>) -> BTreeMap<Protection, Vec<Name>> {
-    let mut found = BTreeMap::<Protection, Vec<Name>>::new();
+/// The protections of a request, each with the policies that give it.
+type Protections = BTreeMap<Protection, BTreeSet<Name>>;
+
+fn protections(policies: &Affected<'_>, matched: Matched<'_>) -> Protections {
+    let mut found = Protections::new();
     for name in matched.policies() {
-        let stage = policies.kinds.enforcing_stage(name).filter(|stage| stage.controls_access());
+        let stage = policies.kinds.enforcing_stage(name);
         let Some((stage, entry)) = stage.zip(policies.kinds.config.policies.get(name)) else { continue };
-        // An invalid policy lets no request pass.
-        if policies.policy(name).is_none_or(|policy| policy.declaration().requires_caller()) {
-            found.entry(Protection::Caller).or_default().push(name.clone());
-        }
-        for field in ["allow", "deny"] {
-            if entry.spec.body.get(field).is_some_and(|list| list.get(0).is_some()) {
-                found.entry(Protection::List(stage, field)).or_default().push(name.clone());
+        let mut add = |protection| found.entry(protection).or_default().insert(name.clone());
+        if stage == Stage::Inspect {
+            add(Protection::Content(entry.spec.kind.as_str().to_owned()));
+        } else if stage.controls_access() {
+            add(Protection::Access(stage));
+            // An invalid policy lets no request pass.
+            if policies.policy(name).is_none_or(|policy| policy.declaration().requires_caller()) {
+                add(Protection::Caller);
+            }
+            for field in ["allow", "deny"] {
+                if entry.spec.body.get(field).is_some_and(|list| list.is_object() || list.get(0).is_some()) {
+                    add(Protection::List(stage, field));
+                }
             }
         }
     }
     found
+}
+
+/// Returns the policies whose protection is lost without a replacement.
+fn find_lost(before: Protections, after: &Protections) -> Vec<Name> {
+    let lost = before.into_iter().flat_map(|(protection, mut names)| {
+        let needed = if matches!(protection, Protection::Caller) { 1 } else { names.len() };
+        if let Some(kept) = after.get(&protection) {
+            names.retain(|name| kept.len() < needed && !kept.contains(name));
+        }
+        names
+    });
+    lost.collect()
 }
 
 /// The requests of one pair of routes.
@@ -136,7 +159,8 @@ impl Tally {
         self.samples += usize::from(is_real);
         self.weight += request.weight();
         if is_real || self.descriptions.len() < EXAMPLES_MAX {
-            *self.descriptions.entry(request.describe()).or_default() += request.weight();
+            let description = request.describe().replacen(&format!(" {}/", invented::ANY_HOST), " /", 1);
+            *self.descriptions.entry(description).or_default() += request.weight();
         }
     }
 

@@ -22,7 +22,7 @@ use regex_syntax::hir::{Class, Hir, HirKind};
 use crate::plan::required::{self, ways::translate};
 
 /// The host of requests for routes without hosts (RFC 6761, section 6.4).
-const ANY_HOST: &str = "any.invalid";
+pub(super) const ANY_HOST: &str = "any.invalid";
 /// The value of path variables, and of headers and parameters that only need to be present.
 pub(in crate::plan) const ANY_VALUE: &str = "1";
 /// The maximum number of (route, share of a requirement) pairs that get requests.

@@ -86,7 +86,7 @@ fn a_policy_that_lets_anonymous_requests_pass_is_a_loss() {
         json!({"type": "any-of", "policies": ["keys"], "otherwise": "anonymous"}),
         json!({"type": "api-key", "shadow": true}),
     ] {
-        assert_eq!(unprotected(&before, &document(open)), ["pay pay gate GET any.invalid/pay"]);
+        assert_eq!(unprotected(&before, &document(open)), ["pay pay gate GET /pay"]);
     }
 }
 
@@ -103,11 +103,41 @@ fn the_last_allow_or_deny_list_of_a_stage_is_a_loss() {
     };
     let lost = |before: &[&str], after: &[&str]| unprotected(&document(before), &document(after));
     for other in ["keys", "trial", "blocked", "reads"] {
-        assert_eq!(lost(&["office", other], &[other]), ["pay pay office GET any.invalid/pay"]);
+        assert_eq!(lost(&["office", other], &[other]), ["pay pay office GET /pay"]);
     }
-    assert_eq!(lost(&["keys", "reads"], &["keys"]), ["pay pay reads GET any.invalid/pay"]);
-    assert_eq!(lost(&["blocked"], &[]), ["pay pay blocked GET any.invalid/pay"]);
+    assert_eq!(lost(&["keys", "reads"], &["keys"]), ["pay pay reads GET /pay"]);
+    assert_eq!(lost(&["blocked"], &[]), ["pay pay blocked GET /pay"]);
     assert!(lost(&["office"], &["vpn"]).is_empty());
+}
+
+#[test]
+fn each_policy_that_keeps_requests_out_needs_a_replacement() {
+    let document = |policies: &[&str]| {
+        let mut document = with_keys(json!({"pay": route("/pay", policies)}));
+        document["groups"] = json!({"gold": {}});
+        for (name, policy) in [
+            ("gold", json!({"type": "api-key", "allow": {"groups": ["gold"]}})),
+            ("reads", json!({"type": "authorize", "allow": [{"methods": ["GET"]}]})),
+            ("safe", json!({"type": "authorize", "allow": [{"methods": ["GET", "HEAD"]}]})),
+            ("shield", json!({"type": "waf"})),
+            ("wall", json!({"type": "waf"})),
+        ] {
+            if policies.contains(&name) {
+                document["policies"][name] = policy;
+            }
+        }
+        document
+    };
+    let lost = |before: &[&str], after: &[&str]| unprotected(&document(before), &document(after));
+    assert_eq!(lost(&["gold"], &["keys"]), ["pay pay gold GET /pay"]);
+    assert_eq!(lost(&["reads", "safe"], &["safe"]), ["pay pay reads GET /pay"]);
+    assert_eq!(lost(&["keys", "shield"], &["keys"]), ["pay pay shield GET /pay"]);
+    for (before, after) in [("keys", "gold"), ("reads", "safe"), ("shield", "wall")] {
+        assert!(lost(&[before], &[after]).is_empty(), "{before}");
+    }
+    let mut open = document(&["gold"]);
+    open["policies"]["gold"] = json!({"type": "api-key"});
+    assert_eq!(unprotected(&document(&["gold"]), &open), ["pay pay gold GET /pay"]);
 }
 
 #[test]
@@ -121,7 +151,7 @@ fn requirements_count_for_each_request() {
     assert_eq!(unprotected(&required, &excepted), ["all all keys GET a/admin/health"]);
     assert!(unprotected(&open, &required).is_empty());
     required["requirements"]["admin"]["for"] = json!(["*/admin"]);
-    assert_eq!(unprotected(&required, &open), ["all all keys GET any.invalid/admin"]);
+    assert_eq!(unprotected(&required, &open), ["all all keys GET /admin"]);
 }
 
 #[test]
@@ -131,5 +161,5 @@ fn a_route_with_regular_expressions_is_found_without_traffic() {
     let document = |policies: &[&str]| {
         with_keys(json!({"pay": {"match": [matcher], "policies": policies, "respond": {"status": 200}}}))
     };
-    assert_eq!(unprotected(&document(&["keys"]), &document(&[])), ["pay pay keys GET any.invalid/v1/00/a"]);
+    assert_eq!(unprotected(&document(&["keys"]), &document(&[])), ["pay pay keys GET /v1/00/a"]);
 }
