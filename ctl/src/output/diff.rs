@@ -32,20 +32,6 @@ pub(crate) fn changes<'a>(before: Option<&'a Value>, after: Option<&'a Value>) -
 }
 
 impl Change<'_> {
-    /// True if the change removes the field.
-    pub(crate) fn is_removal(&self) -> bool {
-        self.after.is_none()
-    }
-
-    /// Returns the values that a list loses, each as `FIELD=VALUE`.
-    pub(crate) fn dropped_values(&self) -> Vec<String> {
-        let (Some(Value::Array(old)), Some(Value::Array(new))) = (self.before, self.after) else {
-            return Vec::new();
-        };
-        let dropped = old.iter().filter(|value| !new.contains(value));
-        dropped.map(|value| format!("{}={}", sanitize(&self.path), text(value))).collect()
-    }
-
     /// Formats the change in one line, for example `~ timeout.request: 5s -> 10s`.
     pub(crate) fn line(&self) -> String {
         let path = sanitize(&self.path);

@@ -92,16 +92,21 @@ fn options_that_drop_a_protection_need_a_confirmation() {
         "route set books --set policies=[small]",
         "route set books --remove policies",
         "route set books --host other.example",
+        "route set books --path /new",
+        "route add covers --host books.example --path /covers --respond 200",
+        "requirement set staff --add except=www.example/admin/health",
         "requirement set staff --policy small",
         "requirement set staff --for www.example/staff",
     ] {
         gwctl.fails(command, 2, "loses the policy keys");
     }
+    gwctl.fails("route add books --host books.example --respond 200", 4, "already exists");
     assert_eq!(gwctl.json("export"), before);
 
     gwctl.must("route set books --add policies=small");
-    let harmless = gwctl.run("route set books --policy keys");
-    assert!(harmless.code == 0 && harmless.err.contains("dropped policies=small"), "{harmless:?}");
+    let named = gwctl.must("route set books --remove policies=keys");
+    assert!(named.contains("books loses the policy keys"), "{named}");
+    gwctl.must("route set books --policy keys");
     let confirmed = gwctl.must("route set books --policy small --yes");
     assert!(confirmed.contains("books loses the policy keys"), "{confirmed}");
 }
@@ -135,6 +140,8 @@ fn a_mistyped_name_creates_nothing() {
     }
     gwctl.fails("key create --consumer contosso", 3, "did you mean contoso?");
     gwctl.fails("consumer set contoso --group contosso", 1, "did you mean contoso?");
+    let copy = gwctl.feed("route set contosso -f -", &gwctl.must("route get contoso -o yaml"));
+    assert_eq!(copy.code, 3, "{copy:?}");
     assert_eq!(gwctl.json("export"), before);
 
     let whole = gwctl.feed("consumer set acme -f -", "disabled: true");
@@ -167,7 +174,7 @@ fn the_examples_in_help_texts_work_and_do_no_harm() {
     }
 }
 
-/// Runs the examples in the help of a command. None may drop a value or a protection, or share a limit.
+/// Runs the examples in the help of a command. None may drop a protection, or share a limit.
 fn run_examples(gwctl: &Gwctl, command: &str) {
     let help = gwctl.must(&format!("{command} --help"));
     let examples: Vec<&str> = help.lines().skip(1).take_while(|line| !line.is_empty()).collect();
@@ -179,8 +186,7 @@ fn run_examples(gwctl: &Gwctl, command: &str) {
         shell.args(["-c", &format!("PATH={path}:$PATH; {example}")]);
         let ran = shell.env("PHALANX_CONTEXT", &gwctl.contexts).output().expect("sh runs");
         let text = String::from_utf8([ran.stdout, ran.stderr].concat()).expect("the output is UTF-8");
-        let is_harmful =
-            ["a protection", "has dropped", "has no `by`"].iter().any(|harm| text.contains(harm));
+        let is_harmful = ["a protection", "has no `by`"].iter().any(|harm| text.contains(harm));
         assert!(ran.status.success() && !is_harmful, "{example}: {text}");
     }
 }

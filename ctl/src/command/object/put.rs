@@ -4,8 +4,10 @@ use std::{collections::BTreeSet, path::Path};
 
 use clap::Args;
 use model::{
-    Kind,
-    api::{Apply, ApplyRequest, ListObjects, NoBody, Object, ObjectSpec, PutObject, WriteResult},
+    Kind, Name,
+    api::{
+        Apply, ApplyRequest, ListObjects, NoBody, Object, ObjectSpec, PutObject, Unprotected, WriteResult,
+    },
 };
 use serde_json::{Value, json};
 
@@ -20,7 +22,7 @@ use crate::{
     failure::{CONFLICT, Failure, REFUSED},
     global::Global,
     input::{self, Source, field},
-    output::{self, diff},
+    output,
 };
 
 /// The maximum number of attempts when concurrent changes conflict.
@@ -42,7 +44,7 @@ pub(crate) struct Put<S: Spec> {
     /// Change the object only if this revision was the last to change it.
     #[arg(long, value_name = "REVISION", help_heading = "Writing")]
     if_match: Option<u64>,
-    /// Do not ask if requests lose a protection because a list is replaced or a field is removed.
+    /// Do not ask if requests lose a protection.
     #[arg(short, long, help_heading = "Writing")]
     yes: bool,
     #[command(flatten, next_help_heading = "Writing")]
@@ -94,10 +96,11 @@ impl Fields {
         Ok(())
     }
 
-    /// True if `--remove` names the value of this `FIELD=VALUE`. A field has several spellings.
-    fn removes(&self, pair: &str) -> bool {
-        let mut named = self.remove.iter().filter_map(|text| text.split_once('='));
-        named.any(|(_, value)| pair.split_once('=').is_some_and(|(_, dropped)| dropped == value))
+    /// True if the options say that this policy should no longer apply.
+    fn disables(&self, policy: &Name) -> bool {
+        let mut removed = self.remove.iter().filter_map(|text| text.split_once('='));
+        removed.any(|(_, value)| value == policy.as_str())
+            || self.set.iter().any(|text| text == "shadow=true")
     }
 
     /// Adds a hint if a field was refused because it has the name of a file instead of its content.
@@ -123,6 +126,8 @@ struct PreviousObject {
     spec: Option<Value>,
     /// The revision that last changed the object, if known.
     changed: Option<u64>,
+    /// True if the fields are from a file that names another object.
+    is_copy: bool,
 }
 
 impl From<Option<Object>> for PreviousObject {
@@ -130,31 +135,16 @@ impl From<Option<Object>> for PreviousObject {
         object.map_or_else(Self::default, |object| Self {
             changed: Some(object.changed.0),
             spec: Some(object.spec),
+            is_copy: false,
         })
     }
 }
 
-/// A write request, and what its options take away from the object.
+/// A write request.
 struct Write {
     call: Call<WriteResult>,
     /// The objects of the request, as a document.
     document: Value,
-    dropped: Dropped,
-}
-
-/// What the options take away from an object, without the values that `--remove` names.
-struct Dropped {
-    /// The values that replaced lists lose, each as `FIELD=VALUE`.
-    values: Vec<String>,
-    /// True if a whole field is removed.
-    has_field: bool,
-}
-
-impl Dropped {
-    fn warning(&self) -> Option<String> {
-        let (first, all) = (self.values.first()?, self.values.join(", "));
-        Some(format!("a list was replaced, which has dropped {all}. To add a value to a list: --add {first}"))
-    }
 }
 
 impl<S: Spec> Put<S> {
@@ -164,6 +154,10 @@ impl<S: Spec> Put<S> {
         let name = name.as_str();
         let source = self.file.as_deref().map(Source::read).transpose()?;
         let file = source.as_ref().map(|source| from_file(source, S::KIND, name)).transpose()?;
+        if !add && file.as_ref().is_some_and(|file| file.is_copy) {
+            // One of the two names is probably mistyped. Only `add` creates copies.
+            fetch_existing(client, S::KIND, name).await?;
+        }
         let with_upstream = self.spec.change_upstream(&mut json!({}))?;
         if with_upstream && self.if_match.is_some() {
             return Err(Failure::usage("--if-match can't be combined with --to").hint("use --upstream NAME"));
@@ -174,11 +168,11 @@ impl<S: Spec> Put<S> {
             || with_upstream || !add && self.if_match.is_none() && file.is_none() && !input::is_stdin_read();
         let mut attempts = 1;
         loop {
-            let Write { call, document, dropped } = match with_upstream {
+            let Write { call, document } = match with_upstream {
                 true => self.request_with_upstream(global, client, name, file.clone(), add).await?,
                 false => self.request(global, client, name, file.clone(), add).await?,
             };
-            if !Box::pin(self.is_accepted(global, client, &document, &dropped)).await? {
+            if !Box::pin(self.is_accepted(global, client, &document, add)).await? {
                 return output::write("Nothing was changed.\n");
             }
             match client.send(call).await {
@@ -197,33 +191,36 @@ impl<S: Spec> Put<S> {
                     source.locate_object_errors(&format!("{}.{name}", S::KIND.plural()), &mut failure.lines);
                     return Err(failure);
                 }
-                Ok(applied) => {
-                    output::warn(&Vec::from_iter(dropped.warning()));
-                    return self.confirm.report(global, &applied).await;
-                }
+                Ok(applied) => return self.confirm.report(global, &applied).await,
             }
         }
     }
 
-    /// Asks the user if requests lose a protection by what the options drop. Returns false if the
-    /// user declines.
+    /// Asks the user if requests lose a protection that the options don't name. Returns false if
+    /// the user declines.
     async fn is_accepted(
         &self,
         global: &Global,
         client: &Client,
         document: &Value,
-        dropped: &Dropped,
+        add: bool,
     ) -> Result<bool, Failure> {
         let protects = matches!(S::KIND, Kind::Route | Kind::Policy | Kind::Requirement);
-        if self.yes || !protects || dropped.values.is_empty() && !dropped.has_field {
+        // With --one-node-first, no other node may compile the change, as a dry run would.
+        if self.yes || !protects || self.file.is_some() || self.confirm.one_node_first.is_some() {
             return Ok(true);
         }
         let request = ApplyRequest { document: document.to_string(), prune: false, dry_run: true };
+        let is_intended = |loss: &Unprotected| loss.policies.iter().all(|name| self.fields.disables(name));
         match client.send(Call::new(&Apply {}, &request, &self.wait.parameters(global))).await {
-            Ok(planned) if planned.unprotected.is_empty() => Ok(true),
+            Ok(planned) if planned.unprotected.iter().all(is_intended) => Ok(true),
+            // The write itself reports that the object exists.
+            Ok(planned) if add && planned.counts.create == 0 => Ok(true),
             Ok(planned) => {
                 ask_for_confirmation(global, &planned, "Remove this protection").map_err(|failure| {
-                    failure.hint("to keep the values of a list, use --add FIELD=VALUE; otherwise add --yes")
+                    failure.hint(
+                        "to keep a policy, use --policy NAME or --add policies=NAME; otherwise add --yes",
+                    )
                 })
             }
             // The write itself reports an invalid object or an open change.
@@ -241,21 +238,15 @@ impl<S: Spec> Put<S> {
         }
     }
 
-    /// Returns the fields of the object after the change, and what the options have dropped.
-    fn changed(&self, name: &str, before: Option<&Value>) -> Result<(Value, Dropped), Failure> {
+    /// Returns the fields of the object after the change.
+    fn changed(&self, name: &str, before: Option<&Value>) -> Result<Value, Failure> {
         let mut spec = before.cloned().unwrap_or_else(|| json!({}));
         self.spec.change(name, &mut spec)?;
         self.fields.change::<S>(&mut spec)?;
         if before.is_none() {
             S::check(&spec)?;
         }
-        let changes = diff::changes(before, Some(&spec));
-        let values = changes.iter().flat_map(diff::Change::dropped_values);
-        let dropped = Dropped {
-            values: values.filter(|value| !self.fields.removes(value)).collect(),
-            has_field: changes.iter().any(diff::Change::is_removal),
-        };
-        Ok((spec, dropped))
+        Ok(spec)
     }
 
     /// Returns the request that changes only this object. It fails if the object has been changed
@@ -277,7 +268,7 @@ impl<S: Spec> Put<S> {
         if !is_whole && let (Some(wanted), Some(changed)) = (self.if_match, before.changed) {
             check_unchanged_since(wanted, changed, S::KIND, name)?;
         }
-        let (spec, dropped) = self.changed(name, before.spec.as_ref())?;
+        let spec = self.changed(name, before.spec.as_ref())?;
         let document = json!({"version": 1, S::KIND.plural(): {name: spec}});
         let put = PutObject { kind: S::KIND, name: parse_name(name)? };
         let call = Call::new(&put, &ObjectSpec(spec), &self.confirm.parameters(&self.wait, global));
@@ -286,7 +277,7 @@ impl<S: Spec> Put<S> {
             None if !is_whole => call.if_missing(),
             revision => call.if_match(revision),
         };
-        Ok(Write { call, document, dropped })
+        Ok(Write { call, document })
     }
 
     /// Returns the request that changes this object and the upstream of the same name together. It
@@ -313,13 +304,13 @@ impl<S: Spec> Put<S> {
         if let (Some(wanted), Some(object)) = (file.as_ref().and_then(|file| file.changed), &object) {
             check_unchanged_since(wanted, object.changed.0, S::KIND, name)?;
         }
-        let (spec, dropped) = self.changed(name, file.unwrap_or_else(|| object.into()).spec.as_ref())?;
+        let spec = self.changed(name, file.unwrap_or_else(|| object.into()).spec.as_ref())?;
         let mut pool = upstream.map_or_else(|| json!({}), |upstream| upstream.spec);
         self.spec.change_upstream(&mut pool)?;
         let document = json!({"version": 1, "upstreams": {name: pool}, S::KIND.plural(): {name: spec}});
         let request = ApplyRequest { document: document.to_string(), prune: false, dry_run: false };
         let call = Call::new(&Apply {}, &request, &self.confirm.parameters(&self.wait, global));
-        Ok(Write { call: call.if_match(Some(base.0)), document, dropped })
+        Ok(Write { call: call.if_match(Some(base.0)), document })
     }
 }
 
@@ -343,7 +334,7 @@ fn from_file(source: &Source, kind: Kind, name: &str) -> Result<PreviousObject, 
     let refused = |what: String| Failure::refused(format!("{}: {what}", source.name));
     let value = source.parse()?;
     if !["kind", "name", "spec"].into_iter().all(|field| value.get(field).is_some()) {
-        return Ok(PreviousObject { spec: Some(value), changed: None });
+        return Ok(PreviousObject { spec: Some(value), changed: None, is_copy: false });
     }
     let object: Object = serde_json::from_value(value).map_err(|error| refused(error.to_string()))?;
     if object.kind != kind {
@@ -352,7 +343,7 @@ fn from_file(source: &Source, kind: Kind, name: &str) -> Result<PreviousObject, 
     }
     // A revision from the file only applies if the file describes the same object.
     let changed = (object.name.as_str() == name).then_some(object.changed.0);
-    Ok(PreviousObject { spec: Some(object.spec), changed })
+    Ok(PreviousObject { spec: Some(object.spec), changed, is_copy: changed.is_none() })
 }
 
 #[cfg(test)]
