@@ -126,27 +126,18 @@ fn one_line(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), |text| text.replace('\n', " "))
 }
 
-/// Adds the other missing fields and a hint to the errors of an object that was made from options.
-/// A node reports only the first missing field of each map.
+/// Adds the example of its type as a hint to the errors of a policy that was made from options.
 pub(crate) fn explain_errors(kind: Kind, name: &str, spec: &Value, mut failure: Failure) -> Failure {
     let path = format!("{}.{name}", kind.plural());
-    let says = |text: &str| failure.lines.iter().any(|line| line.starts_with(&path) && line.contains(text));
-    let (is_invalid, needs_list, lacks_field) = (says(""), says("must be a list"), says("lacks the field"));
-    if lacks_field {
-        let mut missing = Shape::for_object(kind, spec).missing_fields(&path, spec);
-        missing.retain(|line| !failure.lines.contains(line));
-        failure.lines.extend(missing);
-    }
     let policy_type = spec["type"].as_str().unwrap_or_default();
-    let hint = match example(policy_type) {
-        _ if needs_list => "use --add FIELD=VALUE for each value of a list".to_owned(),
-        Some(fields) if is_invalid => format!(
+    if let Some(fields) = example(policy_type)
+        && failure.lines.iter().any(|line| line.starts_with(&path))
+    {
+        failure.hint.get_or_insert(format!(
             "`gwctl policy add --type {policy_type} --help` lists the fields. Example: {}",
             command(policy_type, &fields).join(" ")
-        ),
-        _ => return failure,
-    };
-    failure.hint.get_or_insert(hint);
+        ));
+    }
     failure
 }
 
@@ -183,19 +174,13 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_all_missing_fields_and_the_next_step() {
+    fn errors_of_a_policy_get_the_example_of_its_type() {
         let explain = |spec: Value, line: &str| {
             let failure = Failure { lines: vec![line.to_owned()], ..Failure::refused("invalid") };
             explain_errors(Kind::Policy, "p", &spec, failure)
         };
-        let spec = json!({"type": "quota", "cost": {"request_header": {}}});
-        let lacks = |name: &str| format!("policies.p.cost.request_header: lacks the field {name}");
-        let failure = explain(spec, &lacks("name"));
-        assert_eq!(failure.lines, [lacks("name"), lacks("max")]);
+        let failure = explain(json!({"type": "quota"}), "policies.p: lacks the field limit");
         assert!(failure.hint.unwrap().contains("gwctl policy add my-quota --type quota --set "));
-        let failure =
-            explain(json!({"type": "ip"}), "policies.p.allow: is the text \"\", but must be a list");
-        assert!(failure.hint.unwrap().contains("--add"));
         assert_eq!(explain(json!({"type": "ip"}), "routes.a.policies: no").hint, None);
     }
 }

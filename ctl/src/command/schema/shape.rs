@@ -98,19 +98,6 @@ impl Shape {
             _ => self.allows("string").then(|| Value::from(value.to_string())),
         }
     }
-
-    /// Returns an error for each required field that `value` lacks, in the words of a node.
-    pub(super) fn missing_fields(&self, path: &str, value: &Value) -> Vec<String> {
-        let Some(fields) = value.as_object() else { return Vec::new() };
-        // Alternatives without fields of their own only say that one of several fields is needed.
-        let own = self.0.iter().filter(|schema| schema["properties"].is_object());
-        let required = own.flat_map(|schema| as_slice(&schema["required"])).filter_map(Value::as_str);
-        let missing = required.filter(|name| !fields.contains_key(*name));
-        let nested = fields
-            .iter()
-            .flat_map(|(name, value)| self.field(name).missing_fields(&format!("{path}.{name}"), value));
-        missing.map(|name| format!("{path}: lacks the field {name}")).chain(nested).collect()
-    }
 }
 
 /// Returns a schema, followed by the schema it refers to and by its alternatives.
