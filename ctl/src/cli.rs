@@ -325,9 +325,9 @@ mod tests {
         std::iter::once(command).chain(command.get_subcommands().flat_map(commands)).collect()
     }
 
-    /// Splits a command into words as a shell does, up to a file for the standard input.
+    /// Splits a command into words as a shell does, up to a comment or a file for the standard input.
     fn words(command: &str) -> Vec<&str> {
-        let parts = command.split('<').next().unwrap_or_default().split('"').enumerate();
+        let parts = command.split(['<', '#']).next().unwrap_or_default().split('"').enumerate();
         let words = parts.flat_map(|(at, part)| match at % 2 {
             0 => part.split_whitespace().collect(),
             _ => vec![part],
@@ -340,7 +340,8 @@ mod tests {
         let root = Cli::command();
         let texts = commands(&root).into_iter().filter_map(clap::Command::get_before_help);
         let texts: Vec<String> = texts.map(ToString::to_string).collect();
-        let examples: Vec<&str> = texts.iter().flat_map(|text| text.lines().skip(1)).collect();
+        let examples: Vec<&str> =
+            texts.iter().flat_map(|text| text.lines().skip(1).take_while(|line| !line.is_empty())).collect();
         assert!(examples.len() > 20, "{examples:?}");
         for example in examples {
             assert!(

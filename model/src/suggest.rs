@@ -46,6 +46,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_known_part_of_a_word_is_suggested() {
+        let message = |word| crate::document::unknown_word(word, &["api-key", "ip"]);
+        assert!(message("ip-allowlist").ends_with("did you mean ip?"));
+        assert!(message("my-api-key-check").ends_with("did you mean api-key?"));
+        assert!(message("script").contains("write one of"));
+    }
+
+    #[test]
     fn the_probable_word_is_suggested() {
         let known = ["hosts", "match", "policies", "request", "respond", "timeout", "upstream", "upstreams"];
         for (word, meant) in [

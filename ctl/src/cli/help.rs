@@ -68,8 +68,8 @@ pub(super) fn with_types(mut root: Command, chosen: Option<&str>) -> Command {
             // Unlike sinks, policies have no options for their fields.
             Some(text) if kind == Kind::Policy => command.override_help(format!("{text}\n{POLICY_FOOTER}")),
             text => {
-                let own = command.get_after_help().map(|own| format!("{own}\n\n")).unwrap_or_default();
-                command.after_help(format!("{own}{}", text.unwrap_or_else(|| guide::list_types(kind))))
+                let own = command.get_before_help().map(|own| format!("{own}\n\n")).unwrap_or_default();
+                command.before_help(format!("{own}{}", text.unwrap_or_else(|| guide::list_types(kind))))
             }
         };
         root = root.mut_subcommand(kind.singular(), |parent| parent.mut_subcommand(verb, extend));
@@ -172,7 +172,8 @@ mod tests {
     #[test]
     fn the_help_of_policy_add_lists_the_types() {
         for line in ["gwctl policy add --help", "gwctl policy add -h", "gwctl help policy add"] {
-            assert!(output(line).contains("\n  api-key  "), "{line}");
+            let help = output(line);
+            assert!(help.split("\nOptions:").next().unwrap().contains("\n  api-key  "), "{line}");
         }
         assert!(output("gwctl policy set --type nonsense --help").contains("\n  api-key  "));
         assert!(output("gwctl sink add --help").contains("\n  syslog  "));

@@ -27,7 +27,9 @@ pub(crate) fn select<'c>(
     let name = name.or(contexts.current.as_deref()).ok_or_else(|| {
         let first = match local::is_socket_denied() {
             true => "run gwctl with `sudo` to use the node on this machine",
-            false => "`gwctl cluster init` creates one",
+            false => {
+                "for a node on this machine, such as `gwnode serve`, use `gwctl --socket DATA/admin.sock`"
+            }
         };
         Failure::usage("no context is selected").hint(format!(
             "{first}; `gwctl context use NAME` selects a context; or set PHALANX_ADDRESS, PHALANX_TOKEN \

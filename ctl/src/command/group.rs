@@ -15,7 +15,9 @@ impl Spec for GroupSpec {
     const KIND: Kind = Kind::Group;
     const ADD: &'static str = "\
 Examples:
-  gwctl group add gold --set per-client:limit.requests=1000 --set per-client:limit.per=1s";
+  gwctl group add gold --set per-client:limit.requests=1000 --set per-client:limit.per=1s
+
+A group's `limit` replaces the whole limit of the policy, so set all its fields.";
     const SET: &'static str = "\
 Examples:
   gwctl group set gold --set per-client:limit.requests=2000

@@ -23,7 +23,7 @@ Examples:
   gwctl rollout status
   gwctl rollout promote orders
   gwctl rollout abort orders -m \"wrong prices\"
-  gwctl route set orders --upstream orders-v2 --remove canary";
+  gwctl route set orders --upstream orders-v2 --remove canary    # finishes the canary";
 
 /// The commands for rollouts.
 #[derive(Debug, Subcommand)]

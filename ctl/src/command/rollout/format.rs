@@ -4,7 +4,7 @@ use model::{
     api::{CanaryStatus, OpenChange, RolloutPhase, RolloutStatus},
     duration,
     event::Event,
-    rollout::{DefaultGuard, GuardRow, ResponseCounts, Verdict},
+    rollout::{DefaultGuard, GuardRow, Reason, ResponseCounts, Verdict},
 };
 
 use crate::{
@@ -126,7 +126,10 @@ pub(super) fn canary_states(canaries: &[CanaryStatus]) -> String {
         .column("CLIENTS", |canary| format!("{} %", canary.percent))
         .column("CANARY", |canary| &canary.upstream)
         .column("LEFT", |canary| optional(canary.left_ms.map(format_time)))
-        .column("REASON", |canary| optional(canary.reason))
+        .column("REASON", |canary| match canary.reason {
+            Some(Reason::Person) => "aborted".to_owned(),
+            reason => optional(reason),
+        })
         .text()
 }
 

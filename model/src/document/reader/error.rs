@@ -99,7 +99,8 @@ impl de::Error for ReadError<'_> {
 /// Returns the message for a word that is not in `known`.
 pub fn unknown_word(word: &str, known: &[&str]) -> String {
     let word = shorten(word, QUOTED_MAX);
-    match most_similar(&word, known.iter().copied()) {
+    let as_part = || known.iter().copied().find(|known| format!("-{word}-").contains(&format!("-{known}-")));
+    match most_similar(&word, known.iter().copied()).or_else(as_part) {
         Some(similar) => format!("{word:?} is not known: did you mean {similar}?"),
         None => format!("{word:?} is not known: write one of {}", list(known)),
     }
