@@ -93,7 +93,6 @@ fn options_that_drop_a_protection_need_a_confirmation() {
         "route set books --remove policies",
         "route set books --host other.example",
         "route set books --path /new",
-        "route add covers --host books.example --path /covers --respond 200",
         "requirement set staff --add except=www.example/admin/health",
         "requirement set staff --policy small",
         "requirement set staff --for www.example/staff",

@@ -81,7 +81,7 @@ fn every_write_names_the_requests_that_lose_a_protection() {
     for (command, input, routes) in [
         ("apply -f -", document(&[]), "pay"),
         ("route set pay -f -", route("/pay", &[]).to_string(), "pay"),
-        ("route add cards --path /pay/cards --respond 200 --yes", String::new(), "pay -> cards"),
+        ("route add cards --path /pay/cards --respond 200", String::new(), "pay -> cards"),
         ("route delete pay", String::new(), "pay -> all"),
         ("policy set keys --set shadow=true", String::new(), "pay"),
         ("requirement delete staff", String::new(), "all"),

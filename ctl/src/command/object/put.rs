@@ -172,7 +172,8 @@ impl<S: Spec> Put<S> {
                 true => self.request_with_upstream(global, client, name, file.clone(), add).await?,
                 false => self.request(global, client, name, file.clone(), add).await?,
             };
-            if !Box::pin(self.is_accepted(global, client, &document, add)).await? {
+            // A new route without a policy, such as for `/health`, is usual in scripts.
+            if !add && !Box::pin(self.is_accepted(global, client, &document)).await? {
                 return output::write("Nothing was changed.\n");
             }
             match client.send(call).await {
@@ -198,13 +199,7 @@ impl<S: Spec> Put<S> {
 
     /// Asks the user if requests lose a protection that the options don't name. Returns false if
     /// the user declines.
-    async fn is_accepted(
-        &self,
-        global: &Global,
-        client: &Client,
-        document: &Value,
-        add: bool,
-    ) -> Result<bool, Failure> {
+    async fn is_accepted(&self, global: &Global, client: &Client, document: &Value) -> Result<bool, Failure> {
         let protects = matches!(S::KIND, Kind::Route | Kind::Policy | Kind::Requirement);
         // With --one-node-first, no other node may compile the change, as a dry run would.
         if self.yes || !protects || self.file.is_some() || self.confirm.one_node_first.is_some() {
@@ -214,12 +209,10 @@ impl<S: Spec> Put<S> {
         let is_intended = |loss: &Unprotected| loss.policies.iter().all(|name| self.fields.disables(name));
         match client.send(Call::new(&Apply {}, &request, &self.wait.parameters(global))).await {
             Ok(planned) if planned.unprotected.iter().all(is_intended) => Ok(true),
-            // The write itself reports that the object exists.
-            Ok(planned) if add && planned.counts.create == 0 => Ok(true),
             Ok(planned) => {
                 ask_for_confirmation(global, &planned, "Remove this protection").map_err(|failure| {
                     failure.hint(
-                        "to keep a policy, use --policy NAME or --add policies=NAME; otherwise add --yes",
+                        "to keep the values of a list, use --add FIELD=VALUE, as in --add policies=NAME; otherwise add --yes",
                     )
                 })
             }
