@@ -188,7 +188,7 @@ export const audit = () => get("audit", { limit: 500 });
 /** @returns {Promise<Api.RefusalReport>} */
 export const refusals = () => get("audit/refused", { limit: 500 });
 
-/** @param {{method: string, url: string, headers: string[][], body: string}} body @returns {Promise<Api.Explanation>} */
+/** @param {{method: string, url: string, headers: string[][], body?: string}} body @returns {Promise<Api.Explanation>} */
 export const explain = (body) => request("POST", "explain", { body });
 
 /** Without options, nothing is changed. @param {string} document @param {WriteOptions} [options] */

@@ -301,7 +301,7 @@ def adds_a_route_a_consumer_and_a_key(ana):
     command = apply_reviewed(ana, "- policies: [keys]")
     ana.close_dialog()
     made = json.loads(shell("gwctl route get cart -o json"))
-    shell(f"gwctl revert {made['changed']} --yes && {command} --wait all")
+    shell(f"gwctl revert {made['changed']} --yes && {command} --wait all --yes")
     assert json.loads(shell("gwctl route get cart -o json"))["spec"] == made["spec"], f"{command} does something else"
 
 

@@ -135,7 +135,7 @@ Examples:
   gwctl route add orders --host api.example --path /orders --to http://10.0.1.11:8080
   gwctl route add shop --host shop.example --upstream shop:90 --upstream shop-v2:10
   gwctl route add search --host search.example --upstream shop --set timeout.request=5s
-  gwctl route add api --host api.example --path /v1 --rewrite-prefix / --upstream api
+  gwctl route add api --host api.example --path /v1 --rewrite-prefix / --upstream shop
   gwctl route add old --host old.example --redirect https://new.example";
     const SET: &'static str = "\
 Examples:

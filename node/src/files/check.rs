@@ -106,7 +106,7 @@ policies:
   rule: {type: authorize, deny: [{when: 'method =='}]}
 routes:
   a: {upstream: order}
-  b: {upstream: orders, host: b.example}
+  b: {upstream: orders, hosts: [b.example], polices: []}
 ",
         );
         let locations: Vec<&str> = report.errors.iter().filter_map(|error| error.split(' ').next()).collect();
@@ -127,7 +127,7 @@ policies:
   users: {type: basic, users: {secret: htpasswd}}
   hooks: {type: signature, format: standard-webhooks, secrets: [hook]}
   contract: {type: validate, schema: shop}
-  firewall: {type: waf, rules: crs}
+  firewall: {type: waf, rules: crs, shadow: false}
 routes:
   a: {upstream: orders, policies: [users, hooks, contract, firewall]}
 ",
@@ -140,7 +140,7 @@ routes:
     #[test]
     fn a_missing_secret_hides_no_error_of_its_expression() {
         let rule = |rest: &str| {
-            let when = format!("secureEquals(path, secret('key')){rest}");
+            let when = format!("secureEquals(request.path, secret('key')){rest}");
             check(&format!("version: 1\npolicies: {{p: {{type: authorize, allow: [{{when: \"{when}\"}}]}}}}"))
         };
         assert_eq!(rule("").errors, [""; 0]);

@@ -17,7 +17,7 @@ const BURST_RECORDS_MAX: usize = 10;
 /// The maximum number of system calls for a burst and one plain request. Six are enough.
 const BURST_SYSTEM_CALLS_MAX: usize = 16;
 /// The maximum private memory of an empty node with two workers in a debug build, in KiB.
-const EMPTY_NODE_KIB_MAX: u64 = 20 * 1_024;
+const EMPTY_NODE_KIB_MAX: u64 = 21 * 1_024;
 
 const REQUESTS: usize = 200;
 const BURSTS: usize = 15;

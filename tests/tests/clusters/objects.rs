@@ -159,11 +159,12 @@ fn the_examples_in_help_texts_work_and_do_no_harm() {
         ("route", format!("upstreams: {{shop: {pool}, shop-v2: {pool}}}\npolicies: {{keys: {auth}}}")),
         ("tcp-route", format!("upstreams: {{db-new: {pool}}}")),
         ("upstream", String::new()),
-        ("policy", String::new()),
+        ("policy", "routes: {orders: {respond: {status: 200}}}".to_owned()),
         ("group", format!("policies: {{per-client: {limit}}}")),
-        ("consumer", "groups: {gold: {}, beta: {}}".to_owned()),
         ("requirement", format!("policies: {{shield: {{type: body-limit, max: 1MiB}}, staff: {auth}}}")),
         ("floating-ip", String::new()),
+        // The last kind, because its examples create a key, which can't be pruned.
+        ("consumer", "groups: {gold: {}, beta: {}}".to_owned()),
     ] {
         let applied = gwctl.feed("apply --prune -f -", &format!("version: 1\n{others}\n"));
         assert_eq!(applied.code, 0, "{}", applied.err);
@@ -194,6 +195,7 @@ fn run_examples(gwctl: &Gwctl, command: &str) {
 fn the_limit_in_the_help_counts_each_consumer_separately() {
     let dir = tempfile::tempdir().unwrap();
     let (cluster, gwctl) = formed(dir.path());
+    gwctl.must("route add orders --host orders.example --respond 200");
     run_examples(&gwctl, "policy add");
     gwctl.must("policy set plan --set limit.requests=1 --set limit.per=1h");
     gwctl.must("route add api --policy keys --policy plan --respond 200");

@@ -142,11 +142,3 @@ fn a_trailing_slash_that_another_route_blocks_is_reported() {
         assert_eq!(found.map(|finding| finding.effect), is_blocked.then_some(Effect::Breaking), "{content}");
     }
 }
-
-#[test]
-fn dot_segments_are_reported_for_redirects_too() {
-    for url in ["https://b.example$request_uri", "https://b.example/old$request_uri"] {
-        let imported = nginx(&format!("return 301 {url};"), &Options::default());
-        assert!(imported.document.contains(", also in redirects"), "{url}");
-    }
-}

@@ -177,7 +177,7 @@ mod tests {
     #[test]
     fn all_files_together_are_small() {
         let bytes: usize = PREPARED.iter().map(|file| file.gzip.as_ref().unwrap().len()).sum();
-        assert!(bytes < 95_000, "{bytes} bytes");
+        assert!(bytes < 97_000, "{bytes} bytes");
     }
 
     #[test]

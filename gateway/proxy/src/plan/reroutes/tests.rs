@@ -119,8 +119,8 @@ fn each_policy_that_keeps_requests_out_needs_a_replacement() {
             ("gold", json!({"type": "api-key", "allow": {"groups": ["gold"]}})),
             ("reads", json!({"type": "authorize", "allow": [{"methods": ["GET"]}]})),
             ("safe", json!({"type": "authorize", "allow": [{"methods": ["GET", "HEAD"]}]})),
-            ("shield", json!({"type": "waf"})),
-            ("wall", json!({"type": "waf"})),
+            ("shield", json!({"type": "waf", "shadow": false})),
+            ("wall", json!({"type": "waf", "shadow": false})),
         ] {
             if policies.contains(&name) {
                 document["policies"][name] = policy;
@@ -161,5 +161,5 @@ fn a_route_with_regular_expressions_is_found_without_traffic() {
     let document = |policies: &[&str]| {
         with_keys(json!({"pay": {"match": [matcher], "policies": policies, "respond": {"status": 200}}}))
     };
-    assert_eq!(unprotected(&document(&["keys"]), &document(&[])), ["pay pay keys GET /v1/00/a"]);
+    assert_eq!(unprotected(&document(&["keys"]), &document(&[])), ["pay pay keys GET /v1/{id}/a"]);
 }
