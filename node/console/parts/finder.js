@@ -184,8 +184,11 @@ export function open() {
       chosen = (chosen + step + results.length) % results.length;
       draw();
     }
+    if (event.key !== "Enter") return;
+    // Otherwise Enter also presses the button that gets the focus back.
+    event.preventDefault();
     // Enter may be faster than the answer to the last letter.
-    if (event.key === "Enter") searching.then(() => choose(chosen));
+    searching.then(() => choose(chosen));
   }
 
   document.body.append(dialog);
