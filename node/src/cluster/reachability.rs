@@ -67,7 +67,10 @@ impl Quorum {
     ) -> Self {
         let me = member.identity.node_id;
         let since_leader = status.leader_contact.unwrap_or_else(|| member.since.elapsed());
-        if status.quorum && !member.consensus.lacks_majority(followers) {
+        if status.quorum
+            && !member.consensus.lacks_majority(followers)
+            && !member.consensus.is_leader_failing()
+        {
             Self::Held
         } else if !status.quorum
             && status.leader != Some(me)

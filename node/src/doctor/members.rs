@@ -78,6 +78,8 @@ fn describe_lost_quorum(
         ("no majority of the nodes can store changes, so the config can't be changed", "repair or start")
     } else if is_cut_off || (lacks_majority && has_silent_follower) {
         ("no majority of the voters answers, so the config can't be changed", "start or reconnect")
+    } else if member.consensus.is_leader_failing() {
+        ("changes fail, because the leader can't be called or can't replicate them", "start or reconnect")
     } else {
         return None;
     };

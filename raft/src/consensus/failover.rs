@@ -1,7 +1,10 @@
 //! Replaces a failed leader sooner than openraft's election timer does (docs/adr/0092).
 //!
 //! openraft waits for the leader's lease and then for an election timeout. This task only shortens
-//! that wait. Whenever it is in doubt it does nothing, and the timer still runs.
+//! that wait. Whenever it is in doubt it does nothing, and the timer still runs. No timer
+//! replaces a leader whose heartbeats arrive: [`progress`] judges that one.
+
+mod progress;
 
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
@@ -41,17 +44,22 @@ pub(super) struct Contact {
     lateness: Duration,
     /// True if the leader has failed a probe since the message.
     is_lost: bool,
+    /// True if the leader keeps failing the checks of its progress. Heartbeats don't reset this.
+    is_failing: bool,
 }
 
 impl Contact {
     /// Returns the contact for a message that arrives `at` a time, after the `previous` one.
     pub(super) fn after(previous: Option<Self>, vote: Vote, at: Instant, settings: &Settings) -> Self {
-        let lateness = previous.filter(|previous| previous.vote == vote).map(|previous| {
+        let previous = previous.filter(|previous| previous.vote == vote);
+        // A leader that is back after a silence is judged again.
+        let is_failing = previous.is_some_and(|previous| previous.is_failing && !previous.is_lost);
+        let lateness = previous.map(|previous| {
             let gap = at.saturating_duration_since(previous.at);
             let remembered = previous.lateness.saturating_sub(gap / LATENESS_DECAY);
             gap.saturating_sub(settings.heartbeat).max(remembered).min(settings.election_min)
         });
-        Self { vote, at, lateness: lateness.unwrap_or_default(), is_lost: false }
+        Self { vote, at, lateness: lateness.unwrap_or_default(), is_lost: false, is_failing }
     }
 
     fn leader(&self) -> NodeId {
@@ -71,12 +79,17 @@ impl Contact {
 
 /// Watches the leader, and replaces it once it is lost.
 pub(super) async fn watch_leader(consensus: Consensus) {
+    futures::future::join(Box::pin(watch_heartbeats(&consensus)), Box::pin(progress::watch(&consensus)))
+        .await;
+}
+
+async fn watch_heartbeats(consensus: &Consensus) {
     let mut contacts = consensus.inner.contact.subscribe();
     loop {
         let contact = *contacts.borrow_and_update();
         let replacing = async {
             if let Some(contact) = contact {
-                replace_if_lost(&consensus, contact).await;
+                replace_if_lost(consensus, contact).await;
             }
             std::future::pending::<()>().await;
         };
@@ -89,10 +102,8 @@ pub(super) async fn watch_leader(consensus: Consensus) {
     }
 }
 
-/// Waits until the leader is overdue and fails a probe. Then stands for election, if a majority has
-/// lost the leader too and this node is its best candidate.
+/// Waits until the leader is overdue and fails a probe. Then helps replace it.
 async fn replace_if_lost(consensus: &Consensus, contact: Contact) {
-    let Settings { election_max, .. } = consensus.inner.settings;
     let overdue_after = contact.overdue_after(&consensus.inner.settings);
     sleep_until(contact.at + overdue_after).await;
     loop {
@@ -100,7 +111,7 @@ async fn replace_if_lost(consensus: &Consensus, contact: Contact) {
         if status.role != Role::Voter || status.term != contact.vote.leader_id.term {
             return;
         }
-        if !probe(consensus, &contact).await {
+        if probe(consensus, &contact).await.is_none() {
             break;
         }
         sleep(overdue_after).await;
@@ -112,7 +123,13 @@ async fn replace_if_lost(consensus: &Consensus, contact: Contact) {
         // A notification would cancel this attempt.
         false
     });
-    let Ok(Some(candidate)) = timeout(election_max, poll_voters(consensus, &contact)).await else { return };
+    stand_if_best(consensus, &contact).await;
+}
+
+/// Stands for election, if a majority has lost the leader and this node is its best candidate.
+async fn stand_if_best(consensus: &Consensus, contact: &Contact) {
+    let Settings { election_max, .. } = consensus.inner.settings;
+    let Ok(Some(candidate)) = timeout(election_max, poll_voters(consensus, contact)).await else { return };
     let raft = &consensus.inner.raft;
     if candidate == consensus.identity().node_id && raft.runtime_config().is_elect_enabled() {
         tracing::info!(leader = %contact.leader(), "a majority has lost the leader: standing for election");
@@ -122,16 +139,16 @@ async fn replace_if_lost(consensus: &Consensus, contact: Contact) {
     }
 }
 
-/// True if the leader answers in time that it still leads. A refused connection ends the probe at
-/// once.
-async fn probe(consensus: &Consensus, contact: &Contact) -> bool {
+/// Returns the state of the leader, if it answers in time that it still leads. A refused connection
+/// ends the probe at once.
+async fn probe(consensus: &Consensus, contact: &Contact) -> Option<LeaderState> {
     let settings = &consensus.inner.settings;
     let calling = async {
         let mut retry = 0;
         loop {
             match leader_state(consensus, contact.leader()).await {
-                Ok(reply) => return reply.is_leader,
-                Err(status) if never_connected(&status) => return false,
+                Ok(reply) => return reply.is_leader.then_some(reply),
+                Err(status) if never_connected(&status) => return None,
                 // A broken connection says nothing about the leader. The next call connects again.
                 Err(_) => sleep(Backoff { base: BACKOFF, max: settings.heartbeat }.delay(retry)).await,
             }
@@ -145,8 +162,8 @@ async fn probe(consensus: &Consensus, contact: &Contact) -> bool {
     };
     tokio::select! {
         biased;
-        is_leader = calling => is_leader,
-        () = expiring => false,
+        state = calling => state,
+        () = expiring => None,
     }
 }
 
@@ -158,7 +175,7 @@ async fn poll_voters(consensus: &Consensus, contact: &Contact) -> Option<NodeId>
     let others = status.voters.iter().filter(|voter| ![me, contact.leader()].contains(voter));
     let mut answers: FuturesUnordered<_> =
         others.map(|voter| async move { (*voter, poll(consensus, *voter, contact.vote).await) }).collect();
-    let own = consensus.leader_state().await.ok()?.last.map(wire::read_log_id);
+    let own = consensus.leader_state(me).await.ok()?.last.map(wire::read_log_id);
     let mut logs = BTreeMap::from([(me, own)]);
     while !status.has_majority(|voter| logs.contains_key(&voter)) {
         logs.extend([answers.next().await?]);
@@ -191,9 +208,9 @@ async fn leader_state(consensus: &Consensus, of: NodeId) -> Result<LeaderState, 
 }
 
 impl Consensus {
-    /// Answers a probe or a poll. The answer comes from Raft's own task, so a node whose Raft hangs
-    /// gives none.
-    pub(super) async fn leader_state(&self) -> Result<LeaderState, Status> {
+    /// Answers a probe or a poll of `caller`. The answer comes from Raft's own task, so a node whose
+    /// Raft hangs gives none.
+    pub(super) async fn leader_state(&self, caller: NodeId) -> Result<LeaderState, Status> {
         // `with_raft_state` would log an error for each caller that has given up.
         let (sender, state) = oneshot::channel();
         let reading = self.inner.raft.external_request(|state| {
@@ -203,12 +220,14 @@ impl Consensus {
         let (vote, last) = state.await.map_err(stopped)?;
         // A node whose disk has a fault reports no log, so that it is the last choice as a candidate.
         let last = last.filter(|_| !self.is_faulty(self.identity().node_id));
-        let is_lost =
-            self.inner.contact.borrow().is_some_and(|contact| contact.is_lost && contact.vote == vote);
+        let contact = self.inner.contact.borrow().filter(|contact| contact.vote == vote);
+        let is_lost = contact.is_some_and(|contact| contact.is_lost || contact.is_failing);
         Ok(LeaderState {
             is_leader: vote.committed && vote.leader_id.voted_for == self.identity().node_id.0,
             lost: is_lost.then(|| wire::vote(&vote)),
             last: last.as_ref().map(wire::log_id_message),
+            has_quorum: self.status().quorum,
+            is_uploading: self.inner.peers.is_uploading(caller),
         })
     }
 }

@@ -109,6 +109,11 @@ impl Health {
         self.disk.state().delay >= STALLED_AFTER
     }
 
+    /// The worst recent delay of the disk, including operations that have not ended.
+    pub(super) fn worst_disk_delay(&self) -> Duration {
+        self.disk.state().worst_delay
+    }
+
     /// Writes to the disk if it has been idle for this long, or if the last probe has failed.
     fn probe_if_idle(&self, idle_for: Duration) {
         let state = self.disk.state();
@@ -213,8 +218,7 @@ impl Consensus {
 
     pub(super) fn own_report(&self) -> Report {
         let Assessment { position, fault, .. } = self.assess();
-        let (disk_delay, transfer) =
-            (self.inner.health.disk.state().worst_delay, self.inner.inbox.in_progress());
+        let (disk_delay, transfer) = (self.inner.health.worst_disk_delay(), self.inner.inbox.in_progress());
         Report { fault, disk_delay, installed: position.installed, transfer, at: Instant::now() }
     }
 

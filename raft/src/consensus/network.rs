@@ -172,7 +172,7 @@ impl RaftNetworkV2<Types> for Link {
             if let Err(refusal) = append_result(reply, rpc.prev_log_id, rpc.prev_log_id)? {
                 return Ok(Err(refusal));
             }
-            let uploading = outgoing::send_entries(self.uploader(&rpc.vote)?, entries);
+            let uploading = outgoing::send_entries(&self.peers, self.uploader(&rpc.vote)?, entries);
             request.upload = Some(Box::pin(uploading).await.map_err(|status| network(&status))?);
         }
         // Entries are acknowledged after they are on the disk. With a short timeout, a slow disk

@@ -5,12 +5,16 @@ use cluster_proto::{
     common::Upload,
     raft::{AppendRequest, Entry, SnapshotReply, SnapshotRequest, UploadKind},
 };
+use model::NodeId;
 use openraft::type_config::alias::SnapshotOf;
 use prost::Message;
 use tonic::Status;
 
 use crate::{
-    peer::transfer::send::{Source, Uploader},
+    peer::{
+        peers::Peers,
+        transfer::send::{Source, Uploader},
+    },
     state::{
         types::{Types, Vote},
         wire,
@@ -19,13 +23,22 @@ use crate::{
 };
 
 /// Uploads consecutive log entries.
-pub(super) async fn send_entries(uploader: Uploader, entries: Vec<Entry>) -> Result<Upload, Status> {
+pub(super) async fn send_entries(
+    peers: &Peers,
+    uploader: Uploader,
+    entries: Vec<Entry>,
+) -> Result<Upload, Status> {
     // A leader only appends to its log (Ongaro, "Consensus", figure 3.2). So the term and the first
     // index determine the bytes, and an upload can be resumed with further entries at its end.
     let first = entries.first().and_then(|entry| entry.log_id.as_ref()).map_or(0, |id| id.index);
     let key = Bytes::from([uploader.term.to_be_bytes(), first.to_be_bytes()].concat());
     let data = Bytes::from(AppendRequest { entries, ..AppendRequest::default() }.encode_to_vec());
-    uploader.send(UploadKind::Changes, key, data).await
+    let to = NodeId(uploader.header.to);
+    peers.set_uploading(to, true);
+    // After a failure, the member still waits for the entries.
+    let upload = uploader.send(UploadKind::Changes, key, data).await?;
+    peers.set_uploading(to, false);
+    Ok(upload)
 }
 
 /// Uploads a snapshot, and waits until the member has installed it. That takes longer the larger

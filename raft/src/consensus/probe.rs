@@ -65,7 +65,7 @@ impl Consensus {
         self.inner.addresses.set_own(from, &request.address);
         self.inner.levels.set(from, request.feature_level);
         let leader_state =
-            if detail == ProbeDetail::LeaderState { Some(self.leader_state().await?) } else { None };
+            if detail == ProbeDetail::LeaderState { Some(self.leader_state(from).await?) } else { None };
         let follower =
             |(NodeId(node_id), silent): (_, Option<_>)| Follower { node_id, silent_ms: silent.map(millis) };
         let followers = self.own_followers().map(|all| all.into_iter().map(follower).collect());

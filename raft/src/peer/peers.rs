@@ -1,7 +1,7 @@
 //! Channels to the other members, and the headers of requests to them.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -67,6 +67,8 @@ pub(crate) struct Peers {
     /// Uploads have their own connections, so that no other call waits behind their data.
     upload_channels: Arc<Channels>,
     sent_bytes: Arc<AtomicU64>,
+    /// The members whose last upload of log entries is running or has failed.
+    uploading: Arc<Mutex<BTreeSet<NodeId>>>,
 }
 
 impl Peers {
@@ -77,6 +79,7 @@ impl Peers {
             channels: Arc::default(),
             upload_channels: Arc::default(),
             sent_bytes: Arc::default(),
+            uploading: Arc::default(),
         }
     }
 
@@ -111,6 +114,20 @@ impl Peers {
     /// The number of bytes of all changes and snapshots that this process has uploaded.
     pub(crate) fn sent_bytes(&self) -> u64 {
         self.sent_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Records that an upload of log entries to this member begins, or has succeeded.
+    pub(crate) fn set_uploading(&self, to: NodeId, is_uploading: bool) {
+        if is_uploading {
+            self.uploading.lock().insert(to);
+        } else {
+            self.uploading.lock().remove(&to);
+        }
+    }
+
+    /// True if the last upload of log entries to this member is running or has failed.
+    pub(crate) fn is_uploading(&self, to: NodeId) -> bool {
+        self.uploading.lock().contains(&to)
     }
 
     fn cached(&self, channels: &Channels, to: NodeId, address: &str) -> Result<Channel, Error> {

@@ -22,6 +22,7 @@ mod links;
 mod look;
 mod members;
 mod net;
+mod progress;
 mod records;
 mod replay;
 mod run;

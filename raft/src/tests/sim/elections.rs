@@ -93,7 +93,7 @@ pub(super) async fn time_to_leader(group: &Group, nodes: &[NodeId]) -> Duration 
 }
 
 /// Returns the number of elections in 20 s.
-async fn count_elections(group: &Group) -> u64 {
+pub(super) async fn count_elections(group: &Group) -> u64 {
     let before = term(group);
     sleep(Duration::from_secs(20)).await;
     term(group) - before

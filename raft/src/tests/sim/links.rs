@@ -38,12 +38,12 @@ fn run(settings: Settings, scenario: impl AsyncFnOnce(&Group, [NodeId; 3])) {
     });
 }
 
-fn node(group: &Group, id: NodeId) -> Consensus {
+pub(super) fn node(group: &Group, id: NodeId) -> Consensus {
     group.running().into_iter().find(|(running, _)| *running == id).unwrap().1.consensus
 }
 
 /// Adds objects with about `bytes` bytes through this node, and returns the new revision.
-async fn add(consensus: &Consensus, prefix: &str, bytes: u64) -> Revision {
+pub(super) async fn add(consensus: &Consensus, prefix: &str, bytes: u64) -> Revision {
     let doc = format!(r#"{{"targets":[{{"address":"10.0.0.1:80"}}]{}}}"#, " ".repeat(9_950));
     let put = |number| Op::Put {
         kind: Kind::Upstream,

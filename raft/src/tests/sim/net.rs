@@ -28,6 +28,8 @@ use crate::{
 const KEEPALIVE_FAILS_AFTER: Duration = Duration::from_secs(10);
 /// The bytes of a message besides its body: the headers of TCP, TLS and HTTP/2.
 const OVERHEAD_BYTES: u64 = 150;
+/// A wrong MTU drops messages with a larger body, in bytes.
+const SMALL_BYTES_MAX: usize = 1_400;
 
 /// The quality of the network.
 #[derive(Debug, Clone, Copy, Default)]
@@ -74,6 +76,10 @@ struct State {
     listeners: BTreeMap<String, Listener>,
     /// Pairs of sender and receiver between which all messages are lost.
     cut: BTreeSet<(NodeId, NodeId)>,
+    /// Nodes that can't be called. Their own calls work.
+    blocked: BTreeSet<NodeId>,
+    /// Nodes whose large messages are lost.
+    small_only: BTreeSet<NodeId>,
     quality: Quality,
     /// The queues from and to the nodes that have an [`Uplink`].
     outgoing: BTreeMap<NodeId, Queue>,
@@ -108,9 +114,22 @@ impl Net {
         self.state.lock().cut.extend(pairs);
     }
 
-    /// Ends all partitions.
+    /// Drops all calls to a node, as a firewall does. The answers to its own calls arrive.
+    pub(crate) fn block_port(&self, node: NodeId) {
+        self.state.lock().blocked.insert(node);
+    }
+
+    /// Drops the large messages of a node, as a wrong MTU does.
+    pub(crate) fn drop_large_messages(&self, node: NodeId) {
+        self.state.lock().small_only.insert(node);
+    }
+
+    /// Ends all partitions, and all other rules that drop messages.
     pub(crate) fn heal(&self) {
-        self.state.lock().cut.clear();
+        let mut state = self.state.lock();
+        state.cut.clear();
+        state.blocked.clear();
+        state.small_only.clear();
     }
 
     /// Sets the quality of the network.
@@ -150,7 +169,8 @@ impl Net {
         let passed = self.pass_uplinks(from, to, body_bytes as u64 + OVERHEAD_BYTES);
         let quality = self.state.lock().quality;
         tokio::time::sleep_until(passed + ms(0, quality.delay_ms.max(1))).await;
-        if self.state.lock().cut.contains(&(from, to)) {
+        let is_too_large = body_bytes > SMALL_BYTES_MAX && self.state.lock().small_only.contains(&from);
+        if is_too_large || self.state.lock().cut.contains(&(from, to)) {
             tokio::time::sleep(KEEPALIVE_FAILS_AFTER).await;
             return Err(failed("the keepalive got no answer"));
         }
@@ -170,6 +190,10 @@ impl Net {
             let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
             return Err(CallError(Box::new(tonic::ConnectError(Box::new(refused)))));
         };
+        if self.state.lock().blocked.contains(&listener.node) {
+            tokio::time::sleep(KEEPALIVE_FAILS_AFTER).await;
+            return Err(failed("the keepalive got no answer"));
+        }
         let (head, body) = request.into_parts();
         let body = body.collect().await.map_err(|status| CallError(Box::new(status)))?.to_bytes();
         self.travel(from, listener.node, body.len()).await?;
