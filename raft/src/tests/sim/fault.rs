@@ -121,7 +121,7 @@ impl Simulation {
 
     fn partition(&self, ids: &[NodeId]) {
         let (some, others): (Vec<NodeId>, Vec<NodeId>) = ids.iter().partition(|_| percent(50));
-        match below(3) {
+        match below(5) {
             0 => {
                 self.group.log(format!("messages from {some:?} to {others:?} are lost"));
                 self.group.net.cut(&some, &others);
@@ -130,6 +130,14 @@ impl Simulation {
                 self.group.log(format!("{some:?} and {others:?} are separated"));
                 self.group.net.cut(&some, &others);
                 self.group.net.cut(&others, &some);
+            }
+            2 => {
+                self.group.log(format!("calls to {some:?} are lost"));
+                some.iter().for_each(|id| self.group.net.block_port(*id));
+            }
+            3 => {
+                self.group.log(format!("large messages from {some:?} are lost"));
+                some.iter().for_each(|id| self.group.net.drop_large_messages(*id));
             }
             // Two nodes can't reach each other, but all others reach both.
             _ => {
