@@ -7,6 +7,8 @@ idle       what each node sends (IP packets of all protocols), how often its thr
            CPU time
 failovers  the time from a fault of the leader to the next successful change. A new change starts
            through a follower every 100 ms, whether or not the earlier ones have ended
+stuck      the same time for a leader that runs, but reaches only a minority of five voters, has a
+           blocked peer port, or loses its packets above 1,400 bytes while it has a change of 80 KB
 distance   the time of a change, and the number of elections, with a long round trip between all nodes
 """
 import base64
@@ -32,6 +34,8 @@ STEADY_S = size(2, 0)
 # The bars: the most that Phalanx may need, as a multiple of what etcd needs.
 FAILOVER_BARS = {"paused": 1.1, "partitioned": 1.1, "killed": 0.7}
 IDLE_BYTES_BAR = 2
+STUCK_BAR = 3
+LARGE_BYTES = 80_000
 
 change_numbers = itertools.count()
 
@@ -40,6 +44,7 @@ def add_options(parser):
     add_size(parser, "--nodes", 3, 3, "nodes of each cluster")
     add_size(parser, "--seconds", 30, 1, "seconds for which the idle clusters are measured")
     add_size(parser, "--failovers", 20, 1, "failovers for each fault and product")
+    add_size(parser, "--stuck-leaders", 3, 1, "stuck leaders for each fault and product")
     add_size(parser, "--changes", 20, 1, "changes for each round trip, through the leader and through a follower")
     parser.add_argument("--fault", action="append", choices=FAILOVER_BARS, help="only this fault; may be repeated")
     parser.add_argument("--round-trip", action="append", type=int, metavar="MS",
@@ -51,6 +56,11 @@ class PhalanxNode(Node):
     def change(self):
         number = next(change_numbers)
         self.call("PUT", f"/v1/routes/r{number}", route(f"/{number}"))
+
+    def change_large(self):
+        number = next(change_numbers)
+        paths = [{"path": {"exact": f"/{number}/{n}/{'x' * 2_000}"}} for n in range(LARGE_BYTES // 2_000)]
+        self.call("PUT", f"/v1/routes/r{number}", route("/", match=paths))
 
     def leadership(self):
         """Returns the node's id, and the leader and the term that the node knows."""
@@ -70,6 +80,8 @@ class EtcdClient(Client):
 
 
 class EtcdNode(Process):
+    peer_port = 2380
+
     def __init__(self, host, hosts):
         self.host, urls = host, {other.address: f"http://{other.address}:2380" for other in hosts}
         super().__init__(
@@ -81,6 +93,10 @@ class EtcdNode(Process):
     def change(self):
         key = base64.b64encode(f"r{next(change_numbers)}".encode()).decode()
         EtcdClient(self.host).call("POST", "/v3/kv/put", {"key": key, "value": key})
+
+    def change_large(self):
+        value = base64.b64encode(bytes(LARGE_BYTES)).decode()
+        EtcdClient(self.host).call("POST", "/v3/kv/put", {"key": value[:4], "value": value})
 
     def leadership(self):
         status = EtcdClient(self.host).call("POST", "/v3/maintenance/status", {})
@@ -166,19 +182,23 @@ def killed(node):
 def time_failover(cluster, fault, pool):
     """Returns the seconds from a fault of the leader until a change that began after it succeeds."""
     leader, followers = cluster.roles()
-    follower, successes = random.choice(followers), []
+    with {"paused": leader.frozen(), "partitioned": leader.host.partitioned(), "killed": killed(leader)}[fault]:
+        return time_next_change(cluster, random.choice(followers), pool)
+
+
+def time_next_change(cluster, follower, pool):
+    """Returns the seconds until a change through this follower succeeds."""
+    start, successes = time.monotonic(), []
 
     def change():
         follower.change()
         successes.append(time.monotonic())
 
-    with {"paused": leader.frozen(), "partitioned": leader.host.partitioned(), "killed": killed(leader)}[fault]:
-        start = time.monotonic()
-        while not successes:
-            check(time.monotonic() < start + FAILOVER_TIMEOUT_S, f"{cluster.product} has no leader any more")
-            # The pool keeps the errors of the changes that fail.
-            pool.submit(change)
-            time.sleep(CHANGE_INTERVAL_S)
+    while not successes:
+        check(time.monotonic() < start + FAILOVER_TIMEOUT_S, f"{cluster.product} has no leader any more")
+        # The pool keeps the errors of the changes that fail.
+        pool.submit(change)
+        time.sleep(CHANGE_INTERVAL_S)
     return min(successes) - start
 
 
@@ -191,6 +211,46 @@ def failovers(options, clusters):
         times = list(zip(*trials))
         cells = (f"{statistics.median(own):.2f} s ({min(own):.2f} to {max(own):.2f})" for own in times)
         print_row(fault, *cells, compare([statistics.median(own) for own in times], FAILOVER_BARS[fault]))
+
+
+@contextlib.contextmanager
+def minority(cluster, leader, followers, _pool):
+    """One follower is down, and the leader reaches only the first of the other three."""
+    cut = [{leader.host, follower.host} for follower in followers[1:3]]
+    with killed(followers[3]), cluster.network.dropping(lambda sender, receiver, _: {sender, receiver} in cut):
+        yield
+
+
+def blocked_port(cluster, leader, _followers, _pool):
+    return cluster.network.dropping(
+        lambda _, receiver, packet: receiver is leader.host and network.tcp_destination(packet) == leader.peer_port)
+
+
+@contextlib.contextmanager
+def wrong_mtu(cluster, leader, _followers, pool):
+    # This shows that the change is valid, and opens the connections that large changes use.
+    leader.change_large()
+    with cluster.network.dropping(lambda sender, _, packet: sender is leader.host and len(packet) > 1_400):
+        pool.submit(leader.change_large)
+        # The small changes must come after the large one in the leader's log.
+        time.sleep(0.3)
+        yield
+
+
+def stuck(options, clusters):
+    def trial(cluster, fault):
+        leader, followers = cluster.roles()
+        with fault(cluster, leader, followers, pool):
+            return time_next_change(cluster, followers[0], pool)
+
+    pool = enter(concurrent.futures.ThreadPoolExecutor(int(FAILOVER_TIMEOUT_S / CHANGE_INTERVAL_S)))
+    print_heading(f"stuck leader, {options.stuck_leaders} times", *(cluster.product for cluster in clusters), "medians")
+    for fault in size([blocked_port, wrong_mtu, minority], [blocked_port]):
+        if fault is minority:
+            clusters = [Cluster(cluster.product, 5) for cluster in clusters]
+        times = list(zip(*([trial(cluster, fault) for cluster in clusters] for _ in range(options.stuck_leaders))))
+        cells = (f"{statistics.median(own):.2f} s ({min(own):.2f} to {max(own):.2f})" for own in times)
+        print_row(fault.__name__.replace("_", " "), *cells, compare(list(map(statistics.median, times)), STUCK_BAR))
 
 
 def measure_distance(cluster, round_trip_ms, count):
@@ -219,4 +279,4 @@ def distance(options, clusters):
                 print_row(f"{round_trip_ms} ms", cluster.product, *cells)
 
 
-PARTS = [idle, failovers, distance]
+PARTS = [idle, failovers, stuck, distance]

@@ -30,6 +30,12 @@ def is_available():
     return subprocess.run([*UNSHARE, "ip", "tuntap", "add", "mode", "tun"], capture_output=True).returncode == 0
 
 
+def tcp_destination(packet):
+    """Returns the destination port of an IPv4 packet with a TCP segment, or None for another protocol."""
+    start = (packet[0] & 0x0F) * 4
+    return int.from_bytes(packet[start + 2:start + 4], "big") if packet[9] == socket.IPPROTO_TCP else None
+
+
 class Link:
     """A thin link between a host and the network. Each direction has a queue, which can be full."""
 
@@ -89,6 +95,7 @@ class Network:
     """`count` hosts, until the current scope ends. `round_trip_s` may be changed at any time."""
 
     def __init__(self, count):
+        self.drops = None
         self.hosts, self.round_trip_s = [Host(f"10.0.0.{n + 1}") for n in range(count)], 0
         stopped, stop = map(enter, socket.socketpair())
         thread = threading.Thread(target=self.forward, args=[stopped])
@@ -96,6 +103,15 @@ class Network:
         cleanup = enter(contextlib.ExitStack())
         cleanup.callback(thread.join)
         cleanup.callback(stop.close)
+
+    @contextlib.contextmanager
+    def dropping(self, drops):
+        """While the block runs, drops each IP packet for which `drops(sender, receiver, packet)` is true."""
+        self.drops = drops
+        try:
+            yield
+        finally:
+            self.drops = None
 
     def forward(self, stopped):
         senders = {host.device: host for host in self.hosts}
@@ -109,6 +125,8 @@ class Network:
                 packet = device.read(65_536)
                 # The destination in an IPv4 header (RFC 791, section 3.1).
                 receiver = receivers.get(packet[16:20])
+                if (drops := self.drops) and drops(senders[device], receiver, packet):
+                    continue
                 if receiver and not receiver.is_partitioned and not senders[device].is_partitioned:
                     due = time.monotonic() + self.round_trip_s / 2
                     for link, direction in (senders[device].link, "out"), (receiver.link, "in"):
