@@ -148,7 +148,10 @@ fn decide(
         if let Some(successor) = successor.filter(|_| !chosen.contains(&me)) {
             return Some(Step::TransferLeadership(successor));
         }
-        // The leader keeps its vote until there is a voter that can follow it.
+        // The leader keeps its vote until there is a voter that can follow it. As an additional
+        // voter, it could give its zone half of the votes.
+        let postponed = voters::stand_in_for(cluster, &voters, &chosen, me);
+        chosen.retain(|id| Some(*id) != postponed || !is_answering(me));
         chosen.insert(me);
         if chosen != voters || sets.len() > 1 {
             return Some(Step::SetVoters(chosen));
@@ -308,6 +311,15 @@ mod tests {
         cluster.nodes.values_mut().take(3).for_each(|node| node.presence = Presence::Draining);
         assert_eq!(step(&cluster, &[&[1, 2, 3]], &[4, 5, 6]), set(&[1, 4, 5, 6]));
         assert_eq!(step(&cluster, &[&[1, 4, 5, 6]], &[2, 3]), Some(Step::TransferLeadership(NodeId(4))));
+    }
+
+    #[test]
+    fn a_handover_of_all_voters_keeps_one_voter_in_each_zone() {
+        let mut cluster = cluster(&[1, 2, 3, 4, 5, 6]);
+        cluster.nodes.iter_mut().for_each(|(id, node)| node.voting.zone = (id.0 % 3).to_string());
+        cluster.nodes.values_mut().take(3).for_each(|node| node.presence = Presence::Draining);
+        assert_eq!(step(&cluster, &[&[1, 2, 3]], &[4, 5, 6]), set(&[1, 5, 6]));
+        assert_eq!(step(&cluster, &[&[1, 5, 6]], &[2, 3, 4]), Some(Step::TransferLeadership(NodeId(5))));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Chooses the members that vote (docs/adr/0095). [`choose`] is a pure function.
+//! Chooses the members that vote (docs/adr/0095 and 0138). [`choose`] is a pure function.
 //! [`super::membership`] carries out its choice.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +18,7 @@ pub(super) enum Fitness {
     /// It lags, or has missed some heartbeats. It keeps a vote, but gets none.
     Late,
     /// It is shutting down, can't store changes, or has been silent for long. It keeps a vote only
-    /// if no other member can take it.
+    /// if no other member can take it, or if another zone would get the majority.
     Lost,
 }
 
@@ -39,7 +39,8 @@ impl Candidate<'_> {
 
 /// Returns the members that should vote, given the present `voters`. Keeps these if no member may
 /// vote. A healthy voter loses its vote only to reduce the number of voters, or to spread them
-/// over more zones.
+/// over more zones. A change gives no zone a majority, unless the alternative has no quorum or
+/// tolerates fewer failed nodes than the present voters.
 pub(super) fn choose(
     cluster: &Cluster,
     voters: &BTreeSet<NodeId>,
@@ -47,7 +48,7 @@ pub(super) fn choose(
     fitness: impl Fn(NodeId) -> Fitness,
 ) -> BTreeSet<NodeId> {
     let eligible = cluster.nodes.iter().filter(|(_, node)| !node.voting.never_votes);
-    let mut candidates: Vec<Candidate<'_>> = eligible
+    let candidates: Vec<Candidate<'_>> = eligible
         .map(|(id, node)| Candidate {
             id: *id,
             zone: &node.voting.zone,
@@ -56,18 +57,61 @@ pub(super) fn choose(
         })
         .filter(|candidate| candidate.votes || candidate.fitness <= Fitness::Current)
         .collect();
-    let (mut chosen, mut by_zone) = (BTreeSet::new(), BTreeMap::<&str, usize>::new());
-    for _ in 0..count(&candidates, voters.len(), cluster.voters_max()) {
-        let order = |one: &Candidate<'_>| {
-            let in_zone = by_zone.get(one.zone).copied().unwrap_or(0);
-            (one.rank(), in_zone, !one.votes, Some(one.id) != leader, one.fitness, one.id)
-        };
-        let Some(at) = (0..candidates.len()).min_by_key(|at| order(&candidates[*at])) else { break };
-        let best = candidates.swap_remove(at);
+    let size = count(&candidates, voters.len(), cluster.voters_max());
+    let fittest = pick(&candidates, leader, size, size);
+    if fittest.is_empty() || fittest == *voters {
+        return voters.clone();
+    }
+    // The number of further failures that a set tolerates. `None` if it has no quorum.
+    let margin = |set: &BTreeSet<NodeId>| {
+        let healthy = candidates.iter().filter(|one| one.fitness != Fitness::Lost && set.contains(&one.id));
+        healthy.count().checked_sub(set.len() / 2 + 1)
+    };
+    let required = margin(voters).min(margin(&fittest)).unwrap_or(0);
+    let spread = (3..=size)
+        .step_by(2)
+        .filter_map(|size| Some(pick(&candidates, leader, size, size / 2)).filter(|set| set.len() == size));
+    // Of equal sets, `max_by_key` returns the last, which is the largest.
+    spread.filter(|set| margin(set) >= Some(required)).max_by_key(margin).unwrap_or(fittest)
+}
+
+/// Returns the best `size` candidates, with at most `per_zone` in each zone. Returns fewer if there
+/// are not enough.
+fn pick(
+    candidates: &[Candidate<'_>],
+    leader: Option<NodeId>,
+    size: usize,
+    per_zone: usize,
+) -> BTreeSet<NodeId> {
+    let (mut chosen, mut by_zone) = (BTreeSet::<NodeId>::new(), BTreeMap::<&str, usize>::new());
+    for _ in 0..size {
+        let in_zone = |one: &Candidate<'_>| by_zone.get(one.zone).copied().unwrap_or(0);
+        let best =
+            candidates.iter().filter(|one| !chosen.contains(&one.id) && in_zone(one) < per_zone).min_by_key(
+                |one| (one.rank(), in_zone(one), !one.votes, Some(one.id) != leader, one.fitness, one.id),
+            );
+        let Some(best) = best else { break };
         *by_zone.entry(best.zone).or_default() += 1;
         chosen.insert(best.id);
     }
-    if chosen.is_empty() { voters.clone() } else { chosen }
+    chosen
+}
+
+/// Returns the member of `chosen` that the leader can stand in for until it has a successor: a new
+/// voter in its own zone. Returns `None` with fewer than three zones, where no spread is at stake.
+pub(super) fn stand_in_for(
+    cluster: &Cluster,
+    voters: &BTreeSet<NodeId>,
+    chosen: &BTreeSet<NodeId>,
+    leader: NodeId,
+) -> Option<NodeId> {
+    let zone = |id: &NodeId| cluster.nodes.get(id).map(|node| node.voting.zone.as_str());
+    let zones: BTreeSet<_> = chosen.iter().map(zone).collect();
+    // Another new voter must remain, to become the successor.
+    if zones.len() < 3 || chosen.contains(&leader) || chosen.difference(voters).count() < 2 {
+        return None;
+    }
+    chosen.difference(voters).copied().find(|id| zone(id) == zone(&leader))
 }
 
 /// Returns the number of voters that tolerates most further failures, and the larger of two equal

@@ -62,9 +62,31 @@ fn two_sites_and_a_third_voter_survive_the_loss_of_a_site() {
     let sites = cluster("aaabbbw", 3);
     assert_eq!(chosen(&sites, &[1, 2, 3], Stable, &[]), [1, 4, 7]);
     assert_eq!(chosen(&sites, &[1, 4, 7], Stable, &[4]), [1, 5, 7]);
-    assert_eq!(chosen(&sites, &[1, 4, 7], Stable, &[4, 5, 6]), [1, 2, 7]);
+    assert_eq!(chosen(&sites, &[1, 4, 7], Stable, &[4, 5, 6]), [1, 4, 7]);
+    assert_eq!(chosen(&sites, &[1, 4, 7], Stable, &[7]), [1, 4, 7]);
     assert_eq!(chosen(&sites, &[1, 2, 7], Current, &[]), [1, 2, 7]);
     assert_eq!(chosen(&sites, &[1, 2, 7], Stable, &[]), [1, 4, 7]);
+}
+
+#[test]
+fn a_change_of_the_number_of_voters_gives_no_zone_a_majority() {
+    assert_eq!(chosen(&cluster("aaabc", 5), &[1], Stable, &[]), [1, 4, 5]);
+    assert_eq!(chosen(&cluster("aaabc", 5), &[1, 4, 5], Stable, &[]), [1, 4, 5]);
+    assert_eq!(chosen(&cluster("aabbc", 5), &[1, 2, 3, 4, 5], Stable, &[3, 4]), [1, 3, 5]);
+}
+
+#[test]
+fn a_scale_in_to_one_zone_keeps_the_quorum() {
+    let mut cluster = cluster("aaabc", 3);
+    cluster.nodes.get_mut(&NodeId(5)).unwrap().presence = Presence::Stopped;
+    assert_eq!(chosen(&cluster, &[1, 4, 5], Stable, &[]), [1, 4, 5]);
+    cluster.nodes.get_mut(&NodeId(4)).unwrap().presence = Presence::Draining;
+    assert_eq!(chosen(&cluster, &[1, 4, 5], Stable, &[]), [1, 2, 3]);
+}
+
+#[test]
+fn the_removal_of_the_last_member_of_a_zone_frees_its_vote() {
+    assert_eq!(chosen(&cluster("aab", 3), &[1, 3, 4], Stable, &[]), [1, 2, 3]);
 }
 
 #[test]
@@ -90,6 +112,34 @@ fn situation() -> impl Strategy<Value = (Cluster, BTreeSet<NodeId>, BTreeMap<Nod
 
 proptest! {
     #[test]
+    fn no_sequence_of_faults_gives_a_zone_a_majority(
+        more in "[abcd]{0,7}",
+        max in select(vec![3_u32, 5, 7]),
+        events in vec((0..10_u64, select(vec![Stable, Stable, Current, Late, Lost, Lost])), 1..40),
+    ) {
+        let cluster = cluster(&format!("abc{more}"), max);
+        let mut fitness: BTreeMap<NodeId, Fitness> = cluster.nodes.keys().map(|id| (*id, Stable)).collect();
+        let mut voters = choose(&cluster, &BTreeSet::from([NodeId(1)]), None, |_| Stable);
+        for (at, next) in events {
+            fitness.insert(NodeId(1 + at % cluster.nodes.len() as u64), next);
+            let spare = |voters: &BTreeSet<NodeId>| {
+                voters.iter().filter(|id| fitness[*id] != Lost).count().checked_sub(voters.len() / 2 + 1)
+            };
+            // Without a quorum, the voters can't change.
+            if spare(&voters).is_none() {
+                continue;
+            }
+            let chosen = choose(&cluster, &voters, None, |id| fitness[&id]);
+            prop_assert!(spare(&chosen) >= spare(&voters));
+            for zone in ["a", "b", "c", "d"] {
+                let in_zone = chosen.iter().filter(|id| cluster.nodes[*id].voting.zone == zone).count();
+                prop_assert!(2 * in_zone < chosen.len(), "{:?} became {:?}", voters, chosen);
+            }
+            voters = chosen;
+        }
+    }
+
+    #[test]
     fn only_fit_members_get_a_vote((cluster, voters, fitness) in situation()) {
         let chosen = choose(&cluster, &voters, None, |id| fitness[&id]);
         let may_vote = |id: &NodeId| !cluster.nodes[id].voting.never_votes;
@@ -105,8 +155,9 @@ proptest! {
     fn a_choice_is_final_while_nothing_changes((cluster, voters, fitness) in situation()) {
         let chosen = choose(&cluster, &voters, None, |id| fitness[&id]);
         let again = choose(&cluster, &chosen, None, |id| fitness[&id]);
-        // A vote makes a new member count as proven, which can allow two more voters.
-        prop_assert!(again == chosen || again.len() > chosen.len());
+        // A vote makes a new member count as proven, which can allow two more voters. A late
+        // member without its vote is no candidate, which can leave two fewer.
+        prop_assert!(again == chosen || again.len() != chosen.len());
         prop_assert_eq!(choose(&cluster, &again, None, |id| fitness[&id]), again);
     }
 
@@ -129,7 +180,9 @@ proptest! {
         let beside = |id: &NodeId| chosen.iter().filter(|other| zone(other) == zone(id)).count();
         let is_spare = |id: &&NodeId| !chosen.contains(*id) && fitness[*id] == Stable && zone(id) != "-";
         for spare in cluster.nodes.keys().filter(is_spare) {
-            prop_assert!(chosen.iter().all(|id| fitness[id] != Lost && beside(id) <= beside(spare) + 1));
+            let is_full = beside(spare) >= chosen.len() / 2;
+            prop_assert!(chosen.iter().all(|id| beside(id) <= beside(spare) + 1));
+            prop_assert!(is_full || chosen.iter().all(|id| fitness[id] != Lost));
         }
     }
 }

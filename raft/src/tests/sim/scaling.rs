@@ -136,3 +136,38 @@ fn a_rolling_restart_moves_only_the_vote_of_the_node_that_stops() {
         });
     }
 }
+
+/// Moves each node to the zone with the same position in `zones`.
+async fn set_zones(group: &Group, zones: &[&str]) {
+    for ((node_id, process), zone) in group.running().into_iter().zip(zones) {
+        let mut node = process.consensus.cluster().borrow().nodes[&node_id].clone();
+        node.voting.zone = (*zone).to_owned();
+        let change = ClusterChange::Update { node_id, node };
+        process.consensus.cluster_change(change, "sim", None, PATIENCE).await.unwrap();
+    }
+    sleep(Duration::from_secs(5)).await;
+    settle(group).await;
+}
+
+#[test]
+fn a_site_may_lose_first_its_link_and_then_its_power() {
+    for voters_max in [3, 5] {
+        simulate(5, async {
+            let group = form(5, voters_max).await;
+            set_zones(&group, &["east", "east", "west", "west", "witness"]).await;
+            let ids = group.ids();
+            let (east, west) = (&ids[..2], &ids[2..4]);
+            let leader = voters(&group).into_iter().find(|id| east.contains(id));
+            let founder = group.running()[0].1.consensus.clone();
+            founder.transfer(leader, PATIENCE).await.unwrap();
+            group.net.cut(east, west);
+            group.net.cut(west, east);
+            sleep(Duration::from_secs(15)).await;
+            for id in east {
+                group.end(*id, End::Power);
+            }
+            assert_changes_work(&group).await;
+            group.net.close();
+        });
+    }
+}
