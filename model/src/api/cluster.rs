@@ -265,6 +265,9 @@ pub struct ClusterStatus {
     pub is_electing: bool,
     /// How many more voters can fail before changes become impossible.
     pub tolerates: usize,
+    /// True if changes stay possible when any one zone fails. Missing if no member has a zone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tolerates_zone: Option<bool>,
     /// The latest revision of the configuration on this node.
     pub revision: Revision,
     /// Milliseconds since this node last heard from a leader. Missing if it never did.

@@ -39,6 +39,7 @@ export const command = () => "gwctl cluster status";
 function describe(cluster) {
   if (!cluster?.quorum) return "No majority of the voters is reachable.";
   if (cluster.tolerates === 0) return "If one more voter fails, the config can no longer be changed.";
+  if (cluster.tolerates_zone === false) return "The loss of one zone can stop changes of the config.";
   return `The config can still be changed if ${plural(cluster.tolerates, "voter fails", "voters fail")}.`;
 }
 

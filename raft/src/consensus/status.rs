@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use model::NodeId;
+use model::{NodeId, cluster::Cluster};
 use openraft::{Instant as _, async_runtime::WatchReceiver};
 use tokio::time::Instant;
 
@@ -74,6 +74,15 @@ impl Status {
             reached.saturating_sub(voters.len() / 2 + 1)
         };
         self.voter_sets.iter().map(spare).min().unwrap_or(0)
+    }
+
+    /// Returns whether the reachable voters keep a quorum if any one zone fails. Returns `None` if
+    /// no member has a zone.
+    pub fn tolerates_zone(&self, cluster: &Cluster, is_reached: impl Fn(NodeId) -> bool) -> Option<bool> {
+        let zone = |id: NodeId| cluster.nodes.get(&id).map_or("", |node| node.voting.zone.as_str());
+        let survives = |lost: NodeId| self.has_majority(|id| is_reached(id) && zone(id) != zone(lost));
+        let has_zones = cluster.nodes.keys().any(|id| !zone(*id).is_empty());
+        has_zones.then(|| self.quorum && self.voters.iter().copied().all(survives))
     }
 }
 

@@ -156,9 +156,14 @@ fn print(global: &Global, status: &ClusterStatus) -> Result<(), Failure> {
     })
 }
 
-/// Formats notes on a freeze, an unconfirmed change, unfinished removals and pending features.
+/// Formats notes on zones, a freeze, an unconfirmed change, unfinished removals and pending features.
 fn format_notes(status: &ClusterStatus) -> String {
     let (mut notes, names) = (String::new(), NodeNames::from(status));
+    notes += match status.tolerates_zone {
+        Some(true) => "The cluster tolerates the loss of any one zone.\n",
+        Some(false) => "The loss of one zone can stop changes: keep voters running in three zones.\n",
+        None => "",
+    };
     if let Some(freeze) = &status.freeze {
         notes += &format!("The config is frozen by {}: {}\n", sanitize(&freeze.by), sanitize(&freeze.reason));
     }
@@ -321,12 +326,14 @@ mod tests {
     fn notes_say_why_changes_and_new_features_are_refused() {
         let status: ClusterStatus = serde_json::from_value(serde_json::json!({
             "node_id": 1, "quorum": true, "tolerates": 1, "revision": 7, "members": [], "held_back_by": [2, 3],
+            "tolerates_zone": true,
             "freeze": {"reason": "a migration", "by": "ann", "since_ms": 1},
         }))
         .unwrap();
         assert_eq!(
             format_notes(&status),
-            "The config is frozen by ann: a migration\n\
+            "The cluster tolerates the loss of any one zone.\n\
+             The config is frozen by ann: a migration\n\
              New features wait until these nodes are upgraded and running: 2, 3\n"
         );
     }

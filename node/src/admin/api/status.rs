@@ -126,6 +126,7 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
         is_electing: quorum == Quorum::Electing,
         removed: member.consensus.was_removed_itself(),
         tolerates: if status.quorum { status.tolerates(|id| reached.contains(&id)) } else { 0 },
+        tolerates_zone: status.tolerates_zone(&cluster, |id| reached.contains(&id)),
         revision,
         leader_contact_ms: status.leader_contact.map(millis),
         confirmed_ms: node.lease.age().map(millis),

@@ -160,6 +160,9 @@ fn a_site_may_lose_first_its_link_and_then_its_power() {
             let leader = voters(&group).into_iter().find(|id| east.contains(id));
             let founder = group.running()[0].1.consensus.clone();
             founder.transfer(leader, PATIENCE).await.unwrap();
+            let (status, cluster) = (founder.status(), founder.cluster().borrow().clone());
+            assert_eq!(status.tolerates_zone(&cluster, |_| true), Some(true));
+            assert_eq!(status.tolerates_zone(&cluster, |id| !west.contains(&id)), Some(false));
             group.net.cut(east, west);
             group.net.cut(west, east);
             sleep(Duration::from_secs(15)).await;
