@@ -113,10 +113,17 @@ fn change_refusal(status: &ClusterStatus) -> Option<Failure> {
         return None;
     }
     let voters = status.members.iter().filter(|member| matches!(&*member.role, "leader" | "voter"));
-    let (healthy, missing): (Vec<_>, Vec<_>) = voters.partition(|member| member.health == "healthy");
+    let (healthy, missing): (Vec<_>, Vec<_>) =
+        voters.partition(|member| matches!(&*member.health, "healthy" | "behind"));
     let needed = ((healthy.len() + missing.len()) / 2 + 1).saturating_sub(healthy.len());
     let missing: Vec<_> = missing.iter().map(|voter| voter.id).collect();
+    let is_behind =
+        status.members.iter().any(|member| Some(member.id) == status.node_id && member.health == "behind");
     let repair = |action: &str| match needed {
+        // A node that lacks changes may also lack a change of the voters.
+        _ if is_behind => {
+            "start all nodes: the responding node is behind, and may not know the present voters".to_owned()
+        }
         0 => "check that the voters reach each other on the peer port, by TCP".to_owned(),
         _ => format!("{action} {needed} of these voters: {}", NodeNames::from(status).list(&missing)),
     };
@@ -350,6 +357,12 @@ mod tests {
         let status = serde_json::json!({"node_id": 2, "quorum": false, "tolerates": 0, "revision": 7, "members": members});
         let refusal = change_refusal(&serde_json::from_value(status).unwrap()).unwrap();
         assert_eq!(refusal.hint.unwrap(), "start or reconnect 1 of these voters: n3, n4");
+
+        let members =
+            [member(1, "voter", "behind"), member(2, "voter", "healthy"), member(3, "voter", "down")];
+        let status = serde_json::json!({"node_id": 1, "quorum": false, "tolerates": 0, "revision": 7, "members": members});
+        let refusal = change_refusal(&serde_json::from_value(status).unwrap()).unwrap();
+        assert!(refusal.hint.unwrap().starts_with("start all nodes"));
     }
 
     #[test]
