@@ -7,6 +7,7 @@ pub(crate) mod disk_watch;
 pub(crate) mod high_water;
 pub(crate) mod journal;
 pub(crate) mod log;
+mod pinned;
 pub(crate) mod restore;
 pub(crate) mod snapshot;
 pub(crate) mod state_machine;

@@ -87,6 +87,10 @@ impl HighWater {
         }
     }
 
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
     /// The newest mark.
     pub(crate) fn mark(&self) -> &Mark {
         &self.mark

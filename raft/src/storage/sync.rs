@@ -18,6 +18,7 @@ use crate::{
     storage::{
         high_water::{HighWater, Mark},
         journal::Journal,
+        pinned::Pinned,
     },
 };
 
@@ -86,8 +87,15 @@ impl Syncer {
         let (jobs, queue) = mpsc::unbounded_channel();
         let vote_reserved_to = AtomicU64::new(high_water.mark().vote_reserved_to);
         let shared = Arc::new(Shared { vote_reserved_to, ..Shared::default() });
-        let worker =
-            Worker { shared: shared.clone(), journal, high_water, queue, failed: None, is_slow: false };
+        let worker = Worker {
+            shared: shared.clone(),
+            journal,
+            high_water,
+            queue,
+            pinned: Vec::new(),
+            failed: None,
+            is_slow: false,
+        };
         (Self { jobs, shared }, worker)
     }
 
@@ -124,6 +132,8 @@ pub(crate) struct Worker {
     journal: Arc<Journal>,
     high_water: HighWater,
     queue: mpsc::UnboundedReceiver<(MarkUpdate, Done)>,
+    /// The log directory and the high-water mark. Empty on a simulated disk.
+    pinned: Vec<Pinned>,
     /// The first sync error. After it, the disk's state is unknown, so no more writes are
     /// acknowledged.
     failed: Option<Error>,
@@ -135,6 +145,7 @@ impl Worker {
     /// Starts the worker on a thread of its own.
     pub(crate) fn start(mut self) -> Result<(), Error> {
         let file = self.journal.folder().to_owned();
+        self.pinned = vec![Pinned::open(&file)?, Pinned::open(self.high_water.path())?];
         let run = move || {
             while let Some(first) = self.queue.blocking_recv() {
                 self.sync(first, Instant::now())
@@ -165,7 +176,7 @@ impl Worker {
     /// Runs one sync for this job and all queued jobs. The sync began at `started`.
     fn sync(&mut self, first: (MarkUpdate, Done), started: Instant) {
         if matches!(first.0, MarkUpdate::Probe) && self.failed.is_none() {
-            let result = self.high_water.probe();
+            let result = self.high_water.probe().and_then(|()| self.check_paths());
             self.count(started);
             return (first.1)(result);
         }
@@ -187,6 +198,10 @@ impl Worker {
         }
     }
 
+    fn check_paths(&self) -> Result<(), Error> {
+        self.pinned.iter().try_for_each(Pinned::check)
+    }
+
     /// Counts a sync that began at `started`, and returns true if it was slow.
     fn count(&self, started: Instant) -> bool {
         let is_slow = started.elapsed() > SLOW_SYNC;
@@ -203,6 +218,7 @@ impl Worker {
             mark.vote_reserved_to = 0;
         }
         self.journal.barrier()?;
+        self.check_paths()?;
         self.is_slow = self.count(started);
         let term = mark.vote.as_ref().map_or(0, |vote| vote.term);
         if self.is_slow && mark.vote_reserved_to < term.saturating_add(RESERVED_TERMS / 2) {
@@ -333,6 +349,27 @@ mod tests {
         assert!(purged(3).is_err());
         let high_water = HighWater::open(&SystemFiles, &dir.path().join("high-water"), false).unwrap();
         assert_eq!(high_water.mark().last, Some(last(1)));
+    }
+
+    #[tokio::test]
+    async fn nothing_is_acknowledged_after_the_files_were_deleted_or_replaced() {
+        let faults: [fn(&Path); 3] = [
+            |dir| std::fs::remove_dir_all(dir).unwrap(),
+            |dir| std::fs::remove_dir_all(dir.join("log")).unwrap(),
+            |dir| {
+                std::fs::copy(dir.join("high-water"), dir.join("copy")).unwrap();
+                std::fs::rename(dir.join("copy"), dir.join("high-water")).unwrap();
+            },
+        ];
+        for fault in faults {
+            let dir = tempfile::tempdir().unwrap();
+            let (_journal, syncer) = start(&FailsOnce::default(), dir.path());
+            syncer.wait(MarkUpdate::Last(last(1))).await.unwrap();
+            fault(dir.path());
+            let error = syncer.wait(MarkUpdate::Probe).await.unwrap_err().to_string();
+            assert!(error.contains("deleted or replaced"), "{error}");
+            assert!(syncer.wait(MarkUpdate::Last(last(2))).await.is_err());
+        }
     }
 
     #[tokio::test]
