@@ -88,6 +88,8 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            {{- /* For `settings.zone`. No default, because it is empty on a pod without the label. */}}
+            - {name: ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
             {{- range $setting, $value := $settings }}
             - {name: PHALANX_{{ $setting | upper }}, value: {{ include "phalanx.setting" $value | quote }}}
             {{- end }}
