@@ -114,6 +114,14 @@ impl Config {
         }
     }
 
+    /// Returns the config that these operations would produce. This parses each changed object.
+    #[must_use]
+    pub fn with_ops(&self, ops: &[Op]) -> Self {
+        let mut after = self.clone();
+        after.apply(&Change { base: self.revision, ops: ops.to_vec() });
+        after
+    }
+
     fn put(&mut self, kind: Kind, name: &Name, doc: &Arc<[u8]>, revision: Revision) -> bool {
         let created = match self.get(kind, name) {
             Some(old) if old.doc == *doc => return false,

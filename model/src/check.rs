@@ -101,8 +101,11 @@ impl Violations {
 /// may take the same requests; if an upstream uses TLS, all TCP routes are checked; and if it has a
 /// token or headers, all routes.
 pub fn check(config: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> Vec<Violation> {
-    let mut after = config.clone();
-    after.apply(&Change { base: config.revision, ops: change.ops.clone() });
+    check_applied(&config.with_ops(&change.ops), change, catalog)
+}
+
+/// Like [`check`], for the config `after`, in which the change is already applied.
+pub fn check_applied(after: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> Vec<Violation> {
     let mut violations = Violations { list: Vec::new(), object: String::new() };
     for op in &change.ops {
         let Op::Put { kind, name, doc } = op else { continue };
@@ -115,13 +118,13 @@ pub fn check(config: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> V
         for Violation { path, message } in schema::for_kind(*kind).check("", &value) {
             violations.add(path, message);
         }
-        check_object(&after, *kind, name, &mut violations);
+        check_object(after, *kind, name, &mut violations);
     }
-    references::check(&after, change, catalog, &mut violations);
-    replaced::check(&after, change, &mut violations);
-    tcp_route::check_upstreams(&after, change, &mut violations);
-    overlap::check(&after, change, &mut violations);
-    alias::check(&after, change, &mut violations);
+    references::check(after, change, catalog, &mut violations);
+    replaced::check(after, change, &mut violations);
+    tcp_route::check_upstreams(after, change, &mut violations);
+    overlap::check(after, change, &mut violations);
+    alias::check(after, change, &mut violations);
     for kind in Kind::ALL {
         let (count, what) = (after.count(kind), kind.plural());
         let count_max = count_max(kind);

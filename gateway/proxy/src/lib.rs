@@ -52,6 +52,10 @@ pub use upstream::{
 };
 
 pub use gateway::{Gateway, Installed, trial};
-pub use plan::{Plan, check::check, sinks::Webhook};
+pub use plan::{
+    Plan,
+    check::{check, check_applied},
+    sinks::Webhook,
+};
 pub use proxy::sinks::webhook::{WEBHOOK_TIMEOUT, WebhookFailure};
 pub use settings::{AuditLog, AuditPositions, Handovers, Options, Settings};

@@ -92,7 +92,8 @@ pub(crate) fn model_violations(catalog: &Catalog, config: &Config, change: &Chan
 }
 
 fn find_violations(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violation> {
-    let mut violations = model::check::check(config, change, catalog);
+    let after = config.with_ops(&change.ops);
+    let mut violations = model::check::check_applied(&after, change, catalog);
     let found: BTreeSet<(String, String)> =
         violations.iter().map(|found| (found.path.clone(), found.message.clone())).collect();
     let is_found = |violation: &Violation| {
@@ -104,8 +105,8 @@ fn find_violations(catalog: &Catalog, config: &Config, change: &Change) -> Vec<V
                 .filter_map(|(_, message)| message.strip_prefix(violation.message.as_str()))
                 .any(|hint| hint.is_empty() || hint.starts_with(": "))
     };
-    violations
-        .extend(gateway::check(catalog, config, change).into_iter().filter(|violation| !is_found(violation)));
+    let of_data_plane = gateway::check_applied(catalog, config, &after, change);
+    violations.extend(of_data_plane.into_iter().filter(|violation| !is_found(violation)));
     violations.sort();
     violations.dedup();
     violations

@@ -31,14 +31,17 @@ use crate::plan::{
 /// addresses. The time is proportional to the change, plus one look at each group for each changed
 /// policy.
 pub fn check(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violation> {
-    let mut after = config.clone();
     // The base revision is checked elsewhere. This applies the change in any case.
-    after.apply(&Change { base: after.revision, ops: change.ops.clone() });
+    check_applied(catalog, config, &config.with_ops(&change.ops), change)
+}
+
+/// Like [`check`], where `after` is `config` with the change applied.
+pub fn check_applied(catalog: &Catalog, config: &Config, after: &Config, change: &Change) -> Vec<Violation> {
     let mut violations = Violations::default();
     // A secret can be too short, a member can have a type that does not fit, and an upstream can
     // lose HTTP/2.
     let referenced = [Kind::Secret, Kind::Policy, Kind::Schema, Kind::RuleSet, Kind::Upstream];
-    let mut policies = dependent_policies(catalog, &after, &change.ops, &referenced);
+    let mut policies = dependent_policies(catalog, after, &change.ops, &referenced);
     let mut has_changed_sinks = false;
     for op in &change.ops {
         let Op::Put { kind, name, .. } = op else { continue };
@@ -48,9 +51,9 @@ pub fn check(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violati
         }
         catalog
             .iter()
-            .for_each(|policy_type| (policy_type.check_object)(*kind, name, &after, &mut violations));
+            .for_each(|policy_type| (policy_type.check_object)(*kind, name, after, &mut violations));
         match kind {
-            Kind::Upstream => check_upstream(&after, name, &mut violations),
+            Kind::Upstream => check_upstream(after, name, &mut violations),
             Kind::Policy => policies.extend([name]),
             Kind::Group => {
                 for policy in after.groups.get(name).into_iter().flat_map(|entry| entry.spec.policies.keys())
@@ -70,7 +73,7 @@ pub fn check(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violati
                     violations.extend(more);
                 }
             }
-            Kind::Certificate => check_certificate(&after, name, &mut violations),
+            Kind::Certificate => check_certificate(after, name, &mut violations),
             Kind::TcpRoute => {
                 if let Some(entry) = after.tcp_routes.get(name) {
                     violations.extend(install::missing_upstreams(name, &entry.spec, &after));
@@ -93,14 +96,14 @@ pub fn check(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violati
             | Kind::FloatingIp => {}
         }
     }
-    policies.into_iter().for_each(|name| check_policy(catalog, &after, name, &mut violations));
+    policies.into_iter().for_each(|name| check_policy(catalog, after, name, &mut violations));
     if has_changed_sinks {
         // Headers of sinks can contain secrets.
-        Sinks::default().install(&after, catalog.log_fields(), &mut violations);
+        Sinks::default().install(after, catalog.log_fields(), &mut violations);
     }
-    check_users_of_secrets(catalog, &after, change, &mut violations);
-    check_routes_of_policies(catalog, config, &after, change, &mut violations);
-    let affected = Affected::new(PolicyKinds { catalog, config: &after }, &change.ops, None);
+    check_users_of_secrets(catalog, after, change, &mut violations);
+    check_routes_of_policies(catalog, config, after, change, &mut violations);
+    let affected = Affected::new(PolicyKinds { catalog, config: after }, &change.ops, None);
     combinations::check(config, &affected, &mut violations);
     let mut violations = violations.into_vec();
     violations.sort();

@@ -2,7 +2,7 @@
 //! this node, rules that clients can bypass, and members that were not waited for.
 
 use gateway::Gateway;
-use model::{Change, Config, Kind, Op, TcpRoute, cluster::Cluster, tcp_route::PROXY_TLS};
+use model::{Config, Kind, Op, TcpRoute, cluster::Cluster, tcp_route::PROXY_TLS};
 
 use crate::{node::Node, settings::Settings};
 
@@ -25,9 +25,8 @@ pub(super) async fn bypasses(node: &Node, config: &Config, ops: Vec<Op>) -> Vec<
     let Some(plan) = plan.filter(|plan| !ops.is_empty() && plan.config().held_back.is_none()) else {
         return Vec::new();
     };
-    let (mut after, change) = (config.clone(), Change { base: config.revision, ops });
-    after.apply(&change);
-    let finding = panics::spawn_blocking(move || plan.warnings(&after, &change.ops));
+    let after = config.with_ops(&ops);
+    let finding = panics::spawn_blocking(move || plan.warnings(&after, &ops));
     let mut warnings = finding.await.unwrap_or_default();
     warnings.truncate(WARNINGS_MAX);
     warnings
