@@ -34,8 +34,9 @@ impl Plan {
         after: &Config,
         requests: &[RecentRequest],
     ) -> (Vec<Reroute>, Vec<Unprotected>) {
-        let old = self.with_routes_of(before);
-        let new = old.with_routes_of(after);
+        // This Plan usually has the routes of one of the configs, so only the others are compiled.
+        let [old, new] = [before, after].map(|config| self.with_routes_of(config));
+        let has_same_policies = before.policies.ptr_eq(&after.policies);
         let [old_policies, new_policies] = [before, after]
             .map(|config| Affected::new(PolicyKinds { catalog: &self.catalog, config }, &[], None));
         let mut moved = BTreeMap::<(Option<Name>, Option<Name>), Tally>::new();
@@ -49,6 +50,9 @@ impl Plan {
                 moved.entry(names).or_default().add(request, is_real);
             }
             let Some((from, to)) = from.zip(to) else { return };
+            if has_same_policies && from.policies().eq(to.policies()) {
+                return;
+            }
             let lost = find_lost(protections(&old_policies, from), &protections(&new_policies, to));
             if !lost.is_empty() {
                 let (policies, tally) =

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use gateway::{Gateway, MatchedNames, RecentRequest};
 use model::{
-    Change, Config, Kind, Op,
+    Config, Kind, Op, Revision,
     api::{Reroute, Unprotected},
 };
 
@@ -32,8 +32,7 @@ pub(crate) async fn find(node: &Node, config: &Config, ops: Vec<Op>) -> Result<E
     if !ops.iter().any(affects_requests) {
         return Ok(Effects::default());
     }
-    let mut after = config.clone();
-    after.apply(&Change { base: config.revision, ops });
+    let after = config.with_ops(&ops);
     let names = MatchedNames::new(&[config, &after]);
     let Some(member) = node.member.get() else { return Ok(Effects::default()) };
     let answers = member.ask_within(&GetRecentRequests(names), ANSWER_TIMEOUT).await.answers;
@@ -50,14 +49,23 @@ pub(crate) async fn find(node: &Node, config: &Config, ops: Vec<Op>) -> Result<E
     Ok(Effects { reroutes, unprotected })
 }
 
-/// Returns the requests that have lost a protection by `ops`, which were applied to `before`.
-pub(super) async fn find_unprotected(node: &Node, before: Arc<Config>, ops: Vec<Op>) -> Vec<Unprotected> {
-    let can_lose = !before.policies.is_empty() && ops.iter().any(affects_requests);
+/// Returns the requests that have lost a protection by `ops`, which were applied to `before` and have
+/// created `revision`.
+pub(super) async fn find_unprotected(
+    node: &Node,
+    before: Arc<Config>,
+    ops: Vec<Op>,
+    revision: Revision,
+) -> Vec<Unprotected> {
+    let can_lose =
+        !before.policies.is_empty() && !before.routes.is_empty() && ops.iter().any(affects_requests);
     let Some(plan) = node.with_gateway(Gateway::plan).ok().filter(|_| can_lose) else { return Vec::new() };
-    let (old, mut new) = (before.clone(), Config::clone(&before));
-    new.apply(&Change { base: old.revision, ops: ops.clone() });
+    // The committed config saves parsing the change again, unless it has other changes too.
+    let committed = node.member.get().map(|member| member.consensus.config().borrow().clone());
+    let committed = committed.filter(|new| new.revision == revision && revision == before.revision.next());
+    let (old, new) = (before.clone(), committed.unwrap_or_else(|| Arc::new(before.with_ops(&ops))));
     // Most writes lose nothing, and must not wait for other nodes. So this node looks first.
-    let requests = node.traffic.samples.recent_requests(&MatchedNames::new(&[&*old, &new]));
+    let requests = node.traffic.samples.recent_requests(&MatchedNames::new(&[&*old, &*new]));
     let finding = panics::spawn_blocking(move || plan.effects(&old, &new, &requests).1);
     let found = finding.await.unwrap_or_default();
     if found.is_empty() {

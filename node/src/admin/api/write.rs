@@ -171,7 +171,7 @@ pub(crate) async fn make(node: &Arc<Node>, call: &Context, edit: Edit) -> Result
     let mut result = Box::pin(propose(node, call, edit)).await?;
     // The preparation of a guard has found these requests already.
     if result.changed && !result.guarded && may_compile {
-        result.unprotected = Box::pin(reroutes::find_unprotected(node, before, ops)).await;
+        result.unprotected = Box::pin(reroutes::find_unprotected(node, before, ops, result.revision)).await;
     }
     Ok(result)
 }

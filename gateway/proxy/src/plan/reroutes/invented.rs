@@ -33,7 +33,11 @@ const EXAMPLE_BYTES_MAX: usize = 1_024;
 /// Calls `visit` with requests for each match of each touched route, old and new. Their weight is 0.
 pub(super) fn for_each(before: &Config, after: &Config, mut visit: impl FnMut(&RecentRequest)) {
     let routes = touched_routes(before, after);
-    for route in &routes {
+    // Both versions of a route usually get the same requests.
+    let has_same_requests = |one: &&Route, other: &&Route| {
+        one.hosts == other.hosts && one.matches_or_any().eq(other.matches_or_any())
+    };
+    for route in routes.chunk_by(has_same_requests).filter_map(<[_]>::first) {
         visit_route(route, None, None, &mut visit);
     }
     // The policies of a route change at the borders of its partial requirements.

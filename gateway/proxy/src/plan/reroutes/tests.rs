@@ -14,7 +14,11 @@ fn effects(before: &Value, after: &Value, requests: &[RecentRequest]) -> (Vec<Re
         config
     };
     let before = apply(&Config::default(), before);
-    Plan::empty().install(&before).unwrap().effects(&before, &apply(&before, after), requests)
+    let (after, plan) = (apply(&before, after), Plan::empty().install(&before).unwrap());
+    let found = plan.effects(&before, &after, requests);
+    // After a write, the node may already serve the new routes.
+    assert_eq!(plan.with_routes_of(&after).effects(&before, &after, requests), found);
+    found
 }
 
 /// Describes what loses its protection, without any recent request.
