@@ -253,7 +253,7 @@ impl Client {
                 biased;
                 result = attempt => Some(result),
                 () = progress.stalled(self.timeout) => None,
-                () = Box::pin(self.watch_transfers(address, &progress)), if write => None,
+                () = Box::pin(self.watch_status(address, &progress)), if write => None,
             };
             match result {
                 Some(Ok(Err(failure))) if failure.code == "removed" && order.len() > 1 => {

@@ -44,7 +44,7 @@ pub(crate) struct Global {
     /// Output format. Tables fit the terminal; `wide` shows them whole.
     #[arg(short, long, global = true, value_enum, default_value_t)]
     pub(crate) output: Format,
-    /// How long gwctl waits for a node's response. Time in which data is transferred does not count.
+    /// How long gwctl waits for a node's response. Transfers and work on large changes don't count.
     #[arg(long, global = true, default_value = "30s", value_name = "DURATION", value_parser = parse_timeout)]
     pub(crate) timeout: Duration,
     /// The option `--wait` of the command, with the id instead of the name of a node.

@@ -3,6 +3,7 @@
 //!
 //! `server` accepts requests, `api` has the handlers, and this file dispatches each request.
 
+mod allowance;
 pub(crate) mod api;
 pub(crate) mod server;
 #[cfg(test)]
@@ -51,7 +52,7 @@ pub(crate) use self::{
 use crate::{node::Node, os::descriptors::Descriptors};
 
 /// The time limit for a request, including the time that it waits for other nodes. It restarts
-/// while the body arrives, or while large changes are transferred between nodes.
+/// while the body arrives, or while large changes are transferred between nodes or worked on.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 /// How many handlers may compute at once. More would take the CPU from Raft and from clients.
 const HANDLER_THREADS_MAX: usize = 8;
@@ -75,7 +76,7 @@ impl Api for Arc<Node> {
         };
         let body_bytes = AtomicU64::new(0);
         let progress = || body_bytes.load(Ordering::Relaxed) + transferred_bytes(self);
-        let routing = pin!(async {
+        let mut routing = pin!(async {
             panics::catch_future(route(self, request, origin, &request_id, &body_bytes)).await.unwrap_or_else(|panic| {
             let panic = panic.label("method", method.as_str()).label("path", &path);
             panic.label("request_id", &request_id).report(panics::Operation::Admin);
@@ -84,9 +85,17 @@ impl Api for Arc<Node> {
             Err(Refusal::from_code(Code::Internal, detail))
         })
         });
+        let answering = async {
+            loop {
+                let answered = raft::while_progressing(REQUEST_TIMEOUT, progress, routing.as_mut()).await;
+                if answered.is_some() || !allowance::ALLOWANCES.is_busy() {
+                    return answered;
+                }
+            }
+        };
         // The member stops after the grace period, so the request could not finish.
         let answered = tokio::select! {
-            answered = raft::while_progressing(REQUEST_TIMEOUT, progress, routing) => {
+            answered = answering => {
                 answered.unwrap_or_else(|| Err(Refusal::from_code(Code::Timeout, "the request made no progress for 90 s")))
             }
             () = stopped => Err(Refusal::new(
@@ -161,6 +170,7 @@ async fn route(
         length => Some(memory::for_body(length.unwrap_or(bytes_max).min(bytes_max)).await?),
     };
     let body = if is_open { Bytes::new() } else { read_body(body, bytes_max, body_bytes).await? };
+    let _allowance = allowance::ALLOWANCES.for_body(body.len());
     // The caller's token may have been deleted while the body was being received.
     if !is_open && length != Some(0) {
         check_access(node, &request, operation, origin, &action)?;

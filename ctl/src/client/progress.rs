@@ -1,9 +1,9 @@
 //! Measures the timeout of a request from its last progress, so that a large request or response
-//! can take as long as the link needs.
+//! can take as long as the link needs, and a large change as long as the node needs.
 
 use std::{sync::Arc, time::Duration};
 
-use model::api::{ClusterStatus, CommonParameters, GetCluster, NoBody, TransferStatus};
+use model::api::{ClusterStatus, CommonParameters, GetCluster, NoBody};
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -14,7 +14,7 @@ use tokio_util::io::{InspectReader, InspectWriter};
 use super::{Call, Client, read_body};
 
 /// How often the status is fetched while a change waits for its response.
-const STATUS_INTERVAL: Duration = Duration::from_secs(5);
+const STATUS_INTERVAL: Duration = Duration::from_secs(2);
 /// Fewer bytes don't count as progress. Otherwise a node could keep a request waiting with single
 /// bytes.
 const PROGRESS_BYTES_MIN: usize = 8 << 10;
@@ -61,25 +61,25 @@ impl Progress {
 }
 
 impl Client {
-    /// Counts transfers between nodes as progress, because a change is only committed once it has
-    /// reached a majority. Never returns.
-    pub(super) async fn watch_transfers(&self, address: &str, progress: &Progress) {
+    /// Counts the node's work on a large change as progress. So do transfers between nodes, because a
+    /// change is only committed once it has reached a majority. Never returns.
+    pub(super) async fn watch_status(&self, address: &str, progress: &Progress) {
         let mut known = Vec::new();
         loop {
             sleep(STATUS_INTERVAL).await;
-            let transfers = self.transfers(address).await.unwrap_or_default();
-            if !transfers.is_empty() && transfers != known {
+            let Some(status) = self.fetch_status(address).await else { continue };
+            let transfers: Vec<_> = status.members.iter().filter_map(|member| member.transfer).collect();
+            if status.is_busy || (!transfers.is_empty() && transfers != known) {
                 progress.record();
                 known = transfers;
             }
         }
     }
 
-    async fn transfers(&self, address: &str) -> Option<Vec<TransferStatus>> {
+    async fn fetch_status(&self, address: &str) -> Option<ClusterStatus> {
         let call = Call::new(&GetCluster {}, &NoBody, &CommonParameters::default()).raw;
         let response = self.attempt(address, &call, &Progress::new()).await.ok()?;
-        let status: ClusterStatus = serde_json::from_slice(&read_body(response).await.ok()?).ok()?;
-        Some(status.members.iter().filter_map(|member| member.transfer).collect())
+        serde_json::from_slice(&read_body(response).await.ok()?).ok()
     }
 }
 

@@ -12,7 +12,10 @@ use model::{
 use raft::{Fault, Followers, Status};
 
 use crate::{
-    admin::server::{Answer, Call, reply},
+    admin::{
+        allowance::ALLOWANCES,
+        server::{Answer, Call, reply},
+    },
     cluster::{
         member::Member,
         reachability::{Quorum, Reachability, SILENCE_MAX},
@@ -117,6 +120,7 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
     let held_back_by = members.iter().filter(holds_back).map(|member| member.id).collect();
     let quorum = Quorum::judge(member, &status, followers, |id| reached.contains(&id));
     ClusterStatus {
+        is_busy: ALLOWANCES.is_busy(),
         cluster_id: Some(member.identity.cluster_id.clone()),
         epoch: member.identity.epoch,
         node_id: Some(me),

@@ -19,7 +19,10 @@ use super::{
     history, reroutes, warnings,
 };
 use crate::{
-    admin::server::{Caller, Context, Refusal},
+    admin::{
+        allowance::{ALLOWANCES, Allowance},
+        server::{Caller, Context, Refusal},
+    },
     cluster::member::Member,
     node::{
         Node,
@@ -168,7 +171,8 @@ pub(crate) async fn make(node: &Arc<Node>, call: &Context, edit: Edit) -> Result
         (node.member()?.consensus.config().borrow().clone(), warnings::routing_ops(&edit.ops));
     // Only the first node may compile a change that this node holds back, also after its revert.
     let may_compile = node.with_gateway(Gateway::plan).is_ok_and(|plan| plan.config().held_back.is_none());
-    let mut result = Box::pin(propose(node, call, edit)).await?;
+    let extra = ALLOWANCES.for_objects(edit.ops.len());
+    let mut result = Box::pin(propose(node, call, edit, &extra)).await?;
     // The preparation of a guard has found these requests already.
     if result.changed && !result.guarded && may_compile {
         result.unprotected = Box::pin(reroutes::find_unprotected(node, before, ops, result.revision)).await;
@@ -177,7 +181,12 @@ pub(crate) async fn make(node: &Arc<Node>, call: &Context, edit: Edit) -> Result
 }
 
 /// Proposes an edit, and waits for its outcome and for the nodes that the client named.
-async fn propose(node: &Arc<Node>, call: &Context, edit: Edit) -> Result<WriteResult, Refusal> {
+async fn propose(
+    node: &Arc<Node>,
+    call: &Context,
+    edit: Edit,
+    extra: &Allowance,
+) -> Result<WriteResult, Refusal> {
     let options = WriteOptions::read(call)?;
     let member = &*node.member()?;
     check_still_allowed(member, call)?;
@@ -187,7 +196,7 @@ async fn propose(node: &Arc<Node>, call: &Context, edit: Edit) -> Result<WriteRe
         history::check_reversible("confirm_within", &edit.ops)?;
     }
     let Prepared { guard, checked_warnings, unprotected } =
-        Box::pin(guard::prepare(node, member, call, &edit.ops, options.timeout)).await?;
+        Box::pin(guard::prepare(node, member, call, &edit.ops, extra.extend(options.timeout))).await?;
     let has_guard = guard.is_some();
     let mut warnings = warnings::missing_listeners(&node.settings, &edit.ops);
     if call.action.request != SERVE_REQUEST {
@@ -211,9 +220,8 @@ async fn propose(node: &Arc<Node>, call: &Context, edit: Edit) -> Result<WriteRe
         guard,
         ..edit
     };
-    let outcome = member.consensus.change(edit, options.timeout).await;
     let author = &call.caller.label;
-    let outcome = match outcome {
+    let outcome = match member.consensus.change(edit, extra.extend(options.timeout)).await {
         Ok(outcome) => outcome,
         Err(error) => {
             tracing::info!(target: "audit", author, token_id = call.caller.token_id, ?what, %error, "refused");
@@ -245,6 +253,7 @@ async fn propose(node: &Arc<Node>, call: &Context, edit: Edit) -> Result<WriteRe
         // answer, they would accept the caller until the next election has ended (docs/adr/0069).
         wait::briefly(member, Goal::Installed(revision), REVOCATION_WAIT).await;
     }
+    let options = WriteOptions { timeout: extra.extend(options.timeout), ..options };
     // A new policy can't serve requests without its first key, which the leader adds in a later revision.
     let mut usable = revision;
     if !needed_keys.is_empty() && !matches!(options.wait, WaitFor::Nobody) {

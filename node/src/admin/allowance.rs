@@ -1,0 +1,71 @@
+//! Extra time for requests whose work grows with their size. Time limits are meant for waiting, so
+//! they must not end such work. The extra time is bounded, so that a hang is still noticed.
+
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// The time for each changed object. A cluster on two shared cores needs less than a third of it.
+const TIME_PER_OBJECT: Duration = Duration::from_millis(1);
+/// The size of a typical route in a document, in bytes.
+const BYTES_PER_OBJECT: usize = 128;
+
+/// The allowances of the requests that this process handles.
+pub(super) static ALLOWANCES: Allowances = Allowances(Mutex::new(Vec::new()));
+
+/// The ends of allowances.
+pub(super) struct Allowances(Mutex<Vec<Weak<Instant>>>);
+
+/// The extra time of one request. It ends early when it is dropped.
+pub(super) struct Allowance(Arc<Instant>);
+
+impl Allowances {
+    /// Grants the time to check, commit and install this many objects.
+    pub(super) fn for_objects(&self, count: usize) -> Allowance {
+        let end = Arc::new(Instant::now() + TIME_PER_OBJECT * u32::try_from(count).unwrap_or(u32::MAX));
+        let mut ends = self.0.lock();
+        ends.retain(|end| end.strong_count() > 0);
+        ends.push(Arc::downgrade(&end));
+        Allowance(end)
+    }
+
+    /// Grants the time for a request body of this size.
+    pub(super) fn for_body(&self, bytes: usize) -> Allowance {
+        self.for_objects(bytes / BYTES_PER_OBJECT)
+    }
+
+    /// True if a request has extra time left.
+    pub(super) fn is_busy(&self) -> bool {
+        self.0.lock().iter().filter_map(Weak::upgrade).any(|end| Instant::now() < *end)
+    }
+}
+
+impl Allowance {
+    /// Returns `timeout` plus the extra time that is left.
+    pub(super) fn extend(&self, timeout: Duration) -> Duration {
+        timeout + self.0.saturating_duration_since(Instant::now())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_change_has_extra_time_until_it_ends_or_hangs() {
+        let (all, timeout) = (Allowances(Mutex::default()), Duration::from_secs(10));
+        drop(all.for_objects(100_000));
+        assert!(!all.is_busy());
+        let (large, small) = (all.for_objects(100_000), all.for_body(200));
+        tokio::time::advance(Duration::from_secs(60)).await;
+        assert!(all.is_busy());
+        assert_eq!((large.extend(timeout), small.extend(timeout)), (Duration::from_secs(50), timeout));
+        tokio::time::advance(Duration::from_secs(60)).await;
+        assert!(!all.is_busy());
+        assert_eq!(large.extend(timeout), timeout);
+    }
+}
