@@ -12,6 +12,7 @@ write_files:
       # The load balancer asks /readyz here, and gets time to notice that a node stops.
       admin = "0.0.0.0:9000"
       shutdown_delay = "15s"
+      # Change this to "join" once the cluster runs, so that new machines never form a second one.
       bootstrap = "auto"
       join = "10.0.0.11:7000,10.0.0.12:7000,10.0.0.13:7000"
       join_secret_file = "/etc/phalanx/join-secret"

@@ -113,8 +113,7 @@ model::declare_settings! {
         /// [finds the others](#peer-discovery), `init` forms a cluster, `join` joins
         /// one, `none` waits for `gwctl` [default: `none`]
         pub(crate) bootstrap: Bootstrap = setting(Forming, Bootstrap::parser(), "none"),
-        /// For `join`, `HOST:PORT` of a member; for `auto`, of the first nodes, with commas between
-        /// them
+        /// For `auto` and `join`: `HOST:PORT` of the first nodes, with commas between them
         pub(crate) join: Vec<String> = optional(Forming, values::addresses()).map(Option::unwrap_or_default),
         /// File with a secret of at least 32 characters, for `auto` and `join`. With it, anyone can
         /// add a node
@@ -187,7 +186,7 @@ impl Settings {
                     "auto needs join (HOST:PORT of the first nodes) and join_secret_file",
                 );
             }
-            Bootstrap::Join if self.join.len() != 1 || (!has_secret && self.join_token_file.is_none()) => {
+            Bootstrap::Join if self.join.is_empty() || (!has_secret && self.join_token_file.is_none()) => {
                 let reason =
                     "join needs join (a member's HOST:PORT), and join_token_file or join_secret_file";
                 reader.reject("bootstrap", reason);

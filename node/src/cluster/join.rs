@@ -5,6 +5,7 @@
 //! token and a CSR. Meanwhile it listens on its own peer port. The leader connects back to that
 //! port, to check that the new node is reachable and has the private key.
 
+mod calls;
 mod group;
 mod invitation;
 mod rate;
@@ -36,11 +37,15 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, client::TlsStream};
 use tonic::transport::{Channel, Endpoint};
 
 pub(crate) use self::{
-    group::Group, invitation::keep_invitation, service::JoinService, surplus::remove_surplus,
+    calls::{Calls, LISTEN_TIME, keep_calling},
+    group::Group,
+    invitation::keep_invitation,
+    service::JoinService,
+    surplus::remove_surplus,
 };
 use crate::{
     identity::{self, Error, Key, NodeIdentity, NodeInfo, ServerCheck},
-    tokens::{self, JoinSecret},
+    tokens,
 };
 
 /// The default peer port.
@@ -68,8 +73,8 @@ fn joining_file(data: &Path) -> PathBuf {
 pub(crate) enum Invitation<'a> {
     /// The text of a join token.
     Token(&'a str),
-    /// The secret that all nodes of the installation have.
-    Secret(&'a JoinSecret),
+    /// The secret that all nodes of the installation have, with the calls that it verifies.
+    Secret(&'a Calls),
 }
 
 /// Joins the cluster of this invitation through the member at `address`. `info` has the name and
@@ -85,9 +90,9 @@ pub(crate) async fn join(
     info: &NodeInfo,
     listener: &TcpListener,
 ) -> Result<NodeIdentity, Error> {
-    let parsed = match invitation {
-        Invitation::Token(text) => Some(tokens::Join::parse(text)?),
-        Invitation::Secret(_) => None,
+    let (parsed, calls) = match invitation {
+        Invitation::Token(text) => (Some(tokens::Join::parse(text)?), None),
+        Invitation::Secret(calls) => (None, Some(*calls)),
     };
     identity::check_address("the advertised address", &info.advertise)?;
     let file = joining_file(data);
@@ -114,13 +119,10 @@ pub(crate) async fn join(
         voters_max: info.voting.voters_max,
         ..JoinRequest::default()
     };
-    let answering = answer(listener, &key)?;
+    let answering = answer(listener, &key, calls)?;
     let asking = async {
         let stream = connect_with_timeout(address, parsed.as_ref().map(|token| token.ca_sha256)).await?;
-        let token = match invitation {
-            Invitation::Token(_) => parsed,
-            Invitation::Secret(secret) => server_ca_sha256(&stream).map(|ca_sha256| secret.token(ca_sha256)),
-        };
+        let token = parsed.or_else(|| Some(calls?.secret.token(server_ca_sha256(&stream)?)));
         let token =
             token.ok_or_else(|| Error::refused(Code::NotFound, format!("{address} is in no cluster yet")))?;
         let (token_id, token_secret) = (token.id.clone(), token.secret.clone());
@@ -131,7 +133,7 @@ pub(crate) async fn join(
         answered = asking => answered?,
         never = answering => never,
     };
-    if let Invitation::Secret(secret) = invitation
+    if let Some(Calls { secret, .. }) = calls
         && !tokens::constant_time_eq(&reply.secret_proof, &secret.proof(&token.ca_sha256))
     {
         let reason = format!("{address} does not have the join secret: this node does not trust it");
@@ -234,14 +236,18 @@ async fn channel_over(stream: TlsStream<TcpStream>) -> Result<Channel, tonic::tr
 }
 
 /// Returns a future that signals to connecting nodes that this node is in no cluster.
-pub(crate) fn answer_without_cluster(listener: &TcpListener) -> Result<impl Future<Output = ()>, Error> {
-    answer(listener, &Key::generate()?)
+pub(crate) fn answer_without_cluster<'a>(
+    listener: &'a TcpListener,
+    calls: &'a Calls,
+) -> Result<impl Future<Output = ()>, Error> {
+    answer(listener, &Key::generate()?, Some(calls))
 }
 
 /// Answers TLS handshakes with a self-signed certificate for this key, for as long as it is polled.
 fn answer<'a, R>(
     listener: &'a TcpListener,
     key: &Key,
+    calls: Option<&'a Calls>,
 ) -> Result<impl Future<Output = R> + use<'a, R>, Error> {
     let acceptor = TlsAcceptor::from(identity::server_for_dial_back(key)?);
     Ok(async move {
@@ -259,7 +265,11 @@ fn answer<'a, R>(
                 }
                 accepted = listener.accept() => match accepted {
                     Ok((stream, from)) => {
-                        let handshake = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream));
+                        let (accepting, calls) = (acceptor.accept(stream), calls.cloned());
+                        let handshake = timeout(HANDSHAKE_TIMEOUT, async move {
+                            let stream = accepting.await.ok()?;
+                            calls?.receive(stream).await
+                        });
                         // Handshake errors are ignored here, because the client reports them.
                         let task = handshakes.spawn(panics::contain(panics::Operation::Connection, handshake));
                         limiter.add(network(from.ip()), task);

@@ -1,6 +1,10 @@
 //! Cluster startup: a member resumes, and a new node follows the `bootstrap` setting.
 
-use std::{io::ErrorKind, sync::Arc, time::Duration};
+use std::{
+    io::ErrorKind,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use base::{
     backoff::Backoff,
@@ -14,7 +18,7 @@ use super::{
     rejoin,
 };
 use crate::{
-    cluster::join::{self, Invitation},
+    cluster::join::{self, Calls, Invitation},
     identity::{self, NodeIdentity},
     node::Formation,
     settings::{Bootstrap, Settings},
@@ -69,8 +73,12 @@ impl Runner {
                     runner.failed.send_replace(Some(format!("bootstrap init: {error:#}")));
                 }
             }),
-            Bootstrap::Join => self.node.tasks.spawn(async move { runner.bootstrap_join().await }),
-            Bootstrap::Auto => self.node.tasks.spawn(async move { runner.bootstrap_auto().await }),
+            Bootstrap::Join | Bootstrap::Auto => self.node.tasks.spawn(async move {
+                match runner.node.settings.join_secret.clone() {
+                    Some(secret) => runner.discover(&Calls::new(secret)).await,
+                    None => runner.join_with_token().await,
+                }
+            }),
         }
     }
 
@@ -99,20 +107,18 @@ impl Runner {
         self.node.settings.join_token_file.as_ref().map_or(Ok(()), |file| write_secret(file, token))
     }
 
-    async fn bootstrap_join(&self) {
+    async fn join_with_token(&self) {
         let settings = &self.node.settings;
-        let Some(address) = settings.join.first() else { return };
         let backoff = Backoff { base: Duration::from_millis(200), max: Duration::from_secs(5) };
-        for retry in 0.. {
+        for (retry, address) in (0..).zip(settings.join.iter().cycle()) {
             let token = settings.join_token_file.as_ref().map(|file| read_file(file, Form::Token));
-            let joined = match (&settings.join_secret, &token) {
-                (Some(secret), _) => self.accept(address, &Invitation::Secret(secret), None).await.map(drop),
-                (None, Some(Ok(token))) => self.join(address, token, None).await.map(drop),
-                (None, Some(Err(error))) if error.kind() != ErrorKind::NotFound => {
+            let joined = match &token {
+                Some(Ok(token)) => self.join(address, token, None).await.map(drop),
+                Some(Err(error)) if error.kind() != ErrorKind::NotFound => {
                     let reason = format!("can't use the file with the join token: {error}");
                     Err(identity::Error::refused(Code::Invalid, reason))
                 }
-                (None, _) => {
+                _ => {
                     let reason = "the file with the join token does not exist yet".to_owned();
                     Err(identity::Error::refused(Code::NotFound, reason))
                 }
@@ -123,16 +129,19 @@ impl Runner {
         }
     }
 
-    /// Joins the cluster of one of the nodes in `join`. If there is none, the first node forms it.
-    async fn bootstrap_auto(self: &Arc<Self>) {
-        let nodes = &self.node.settings.join;
-        let Some(secret) = &self.node.settings.join_secret else { return };
+    /// Joins the cluster of a member that calls, or of one of the nodes in `join`. If there is none,
+    /// the first node forms it, but only with `bootstrap = "auto"`.
+    async fn discover(self: &Arc<Self>, calls: &Calls) {
+        let (nodes, began) = (&self.node.settings.join, Instant::now());
         let is_own = |node: &&String| Some(*node) == self.node.settings.advertise.as_ref();
-        let is_first = nodes.first().as_ref().is_some_and(is_own);
+        let may_form = self.node.settings.bootstrap == Bootstrap::Auto
+            && nodes.first().as_ref().is_some_and(is_own)
+            && !rejoin::has_old_data(&self.node.settings.data);
         while self.node.member.get().is_none() {
             let (mut without_cluster, mut has_found_member) = (0, false);
-            for address in nodes.iter().filter(|node| !is_own(node)) {
-                match self.accept(address, &Invitation::Secret(secret), None).await {
+            let caller = calls.caller().filter(|caller| !nodes.contains(caller));
+            for address in caller.iter().chain(nodes).filter(|node| !is_own(node)) {
+                match self.accept(address, &Invitation::Secret(calls), None).await {
                     Ok(_) => return,
                     Err(error) => {
                         tracing::info!(%error, address, "not joined yet");
@@ -143,25 +152,26 @@ impl Runner {
                     }
                 }
             }
-            // Only form a cluster if a majority, including this node, is in no cluster. So a node
-            // that has lost its data never forms a second cluster, even if it is partitioned. A
-            // member without a leader can't admit nodes, but has the config from which an admin can
-            // restore the cluster.
-            if is_first && !has_found_member && without_cluster >= nodes.len() / 2 {
+            // Only form a cluster if a majority, including this node, is in no cluster. So a
+            // single node that has lost its data forms no second cluster, even if it is partitioned.
+            // A member without a leader can't admit nodes, but has the config from which an admin
+            // can restore the cluster. A cluster that has moved to other addresses calls this node.
+            let is_uncalled = began.elapsed() >= join::LISTEN_TIME && calls.caller().is_none();
+            if may_form && is_uncalled && !has_found_member && without_cluster >= nodes.len() / 2 {
                 match self.bootstrap_init().await {
                     Ok(()) => return,
                     Err(error) => tracing::warn!(%error, "no cluster was formed yet"),
                 }
             }
-            self.wait_to_join(Duration::from_secs(1)).await;
+            self.wait_to_join(Duration::from_secs(1), calls).await;
         }
     }
 
     /// Sleeps, and meanwhile signals to connecting nodes that this node is in no cluster.
-    async fn wait_to_join(&self, time: Duration) {
+    async fn wait_to_join(&self, time: Duration, calls: &Calls) {
         let parts = self.member_parts.lock().await;
         let waiting = tokio::time::sleep(time);
-        match parts.as_ref().map(|parts| join::answer_without_cluster(&parts.port.tcp)) {
+        match parts.as_ref().map(|parts| join::answer_without_cluster(&parts.port.tcp, calls)) {
             Some(Ok(answering)) => tokio::select! {
                 () = waiting => {}
                 () = answering => {}

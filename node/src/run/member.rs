@@ -101,6 +101,7 @@ impl Runner {
         tasks.spawn(audit_log::publish(member.clone(), self.audit_log.clone(), self.audit_delivered.clone()));
         tasks.spawn(audit_log::commit_progress(consensus.clone(), self.audit_delivered.subscribe()));
         if let Some(secret) = node.settings.join_secret.clone() {
+            tasks.spawn(join::keep_calling(member.clone(), node.settings.join.clone(), secret.clone()));
             tasks.spawn(join::keep_invitation(member.clone(), secret));
         }
         if let Some(size) = node.settings.cluster_size {

@@ -42,6 +42,12 @@ pub(super) async fn end_if_removed(
     }
 }
 
+/// True if the data directory has the data of a removed member, which shows that a cluster exists.
+pub(super) fn has_old_data(data: &Path) -> bool {
+    let mut entries = fs::read_dir(data).into_iter().flatten().flatten();
+    entries.any(|entry| entry.file_name().to_string_lossy().starts_with(OLD_DIR_PREFIX))
+}
+
 /// Moves the data of a removed member into a subdirectory, if there is a marker. After a crash, the
 /// next start moves the rest. `name` is the name of this node.
 ///
@@ -100,7 +106,9 @@ mod tests {
         fs::create_dir_all(data.join("traffic/minutes")).unwrap();
         fs::create_dir_all(data.join("traffic/copies")).unwrap();
         identity::write_file(&data.join(MARKER_FILE), &NodeId(7)).unwrap();
+        assert!(!has_old_data(data));
         set_old_data_aside(data, "gw").unwrap();
+        assert!(has_old_data(data));
         let folders = ["traffic/copies", "traffic/minutes", "removed-7/traffic/minutes"];
         assert_eq!(folders.map(|folder| data.join(folder).exists()), [true, false, true]);
     }

@@ -109,6 +109,27 @@ fn new_nodes_form_no_cluster_beside_a_member_that_has_lost_its_majority() {
 }
 
 #[test]
+fn new_nodes_at_the_addresses_in_join_find_a_cluster_that_has_moved() {
+    let mut installed = Installation::new(2);
+    let first = installed.nodes[0].peer.to_string();
+    for node in &mut installed.nodes {
+        node.environment.insert("PHALANX_JOIN".to_owned(), first.clone());
+        node.environment.insert("PHALANX_PROMOTE_AFTER".to_owned(), "200ms".to_owned());
+        node.start_in_background();
+    }
+    until("both nodes vote", || (0..2).all(|at| installed.voters(at) == 2).then_some(()));
+    let target = format!("/v1/cluster/members/{}", installed.nodes[0].admin.id());
+    installed.nodes[1].admin.must("DELETE", &target, &Value::Null);
+    installed.nodes[0].kill();
+    std::fs::remove_dir_all(installed.dir.path().join("node0")).unwrap();
+
+    // No address in `join` leads to a member, and the new node alone is a majority of them.
+    installed.nodes[0].start_in_background();
+    until("the new node has joined", || (0..2).all(|at| installed.voters(at) == 2).then_some(()));
+    assert_eq!(installed.members(0), installed.members(1));
+}
+
+#[test]
 fn another_secret_is_refused() {
     let (installed, mut cluster) = (Installation::new(1), Cluster::form(1));
     let mut stranger = installed.nodes.into_iter().next().unwrap();

@@ -1,0 +1,126 @@
+//! Tells nodes without data that the cluster exists, so that they form no second one
+//! (docs/adr/0137).
+//!
+//! A call is a TLS connection to the peer port, on which a voter sends its address and a proof that
+//! it has the join secret.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::future::join_all;
+use parking_lot::Mutex;
+use raft::{Followers, Role};
+use rustls::ConnectionCommon;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    time::{sleep, timeout},
+};
+use tokio_rustls::server::TlsStream;
+
+use super::{connect, server_ca_sha256};
+use crate::{
+    cluster::member::Member,
+    tokens::{self, JoinSecret},
+};
+
+/// The time between two calls to an address.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Time limit for a call. A member that has been silent for as long is called too.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a node listens for calls before it may form a cluster. It outlasts a lost call.
+pub(crate) const LISTEN_TIME: Duration = Duration::from_secs(5);
+/// The maximum size of a call, in bytes.
+const BYTES_MAX: u64 = 512;
+
+/// Receives the calls to a node that is in no cluster. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Calls {
+    pub(super) secret: JoinSecret,
+    caller: Arc<Mutex<Option<String>>>,
+}
+
+impl Calls {
+    pub(crate) fn new(secret: JoinSecret) -> Self {
+        Self { secret, caller: Arc::default() }
+    }
+
+    /// The address of the last member that has called.
+    pub(crate) fn caller(&self) -> Option<String> {
+        self.caller.lock().clone()
+    }
+
+    /// Records the call on this connection. Returns `None` if there is no valid one.
+    pub(super) async fn receive(&self, mut stream: TlsStream<TcpStream>) -> Option<()> {
+        let mut text = String::new();
+        (&mut stream).take(BYTES_MAX).read_to_string(&mut text).await.ok()?;
+        let (address, shown) = text.split_once(' ')?;
+        let expected = prove(&self.secret, stream.get_ref().1, address)?;
+        tokens::constant_time_eq(shown, &expected).then(|| *self.caller.lock() = Some(address.to_owned()))
+    }
+}
+
+/// Returns a proof that is only valid for this connection and address, so it can't be replayed.
+fn prove<D>(secret: &JoinSecret, connection: &ConnectionCommon<D>, address: &str) -> Option<String> {
+    let binding = connection.export_keying_material([0_u8; 32], b"phalanx call", Some(address.as_bytes()));
+    Some(secret.proof(&binding.ok()?))
+}
+
+/// Calls the `addresses` at which no member answers. The leader does this, or each voter that has
+/// no leader.
+pub(crate) async fn keep_calling(member: Arc<Member>, addresses: Vec<String>, secret: JoinSecret) {
+    let (consensus, me) = (&member.consensus, member.identity.node_id);
+    loop {
+        sleep(INTERVAL).await;
+        let status = consensus.status();
+        let followers = match status.role {
+            Role::Leader => consensus.followers(INTERVAL).await.unwrap_or_default(),
+            Role::Voter if !status.quorum && !consensus.was_removed_itself() => Followers::new(),
+            Role::Voter | Role::Learner => continue,
+        };
+        let cluster = consensus.cluster().borrow().clone();
+        let Some(own) = cluster.nodes.get(&me) else { continue };
+        let answering = followers.iter().filter(|(_, silence)| silence.is_some_and(|time| time < TIMEOUT));
+        let members = answering.filter_map(|(id, _)| cluster.nodes.get(id)).chain([own]);
+        let taken: Vec<&String> = members.map(|node| &node.address).collect();
+        let mut calls = Vec::new();
+        for address in addresses.iter().filter(|address| !taken.contains(address)) {
+            calls.push(timeout(TIMEOUT, call(address, &own.address, &secret)));
+        }
+        join_all(calls).await;
+    }
+}
+
+/// Sends `own`, the address of this member, to the node at `address` if that is in no cluster.
+async fn call(address: &str, own: &str, secret: &JoinSecret) -> Option<()> {
+    let mut stream = connect(address, None).await.ok().filter(|stream| server_ca_sha256(stream).is_none())?;
+    let text = format!("{own} {}", prove(secret, stream.get_ref().1, own)?);
+    stream.write_all(text.as_bytes()).await.ok()?;
+    stream.shutdown().await.ok()?;
+    // Wait until the node closes the connection. Closing first could reset it, and lose the call.
+    stream.read_u8().await.ok().map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::cluster::join::answer_without_cluster;
+
+    #[tokio::test]
+    async fn only_a_call_with_the_join_secret_counts() {
+        let [secret, other] = ["a", "b"].map(|letter| JoinSecret::new(&letter.repeat(32)).unwrap());
+        let (listener, calls) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Calls::new(secret.clone()));
+        let address = listener.local_addr().unwrap().to_string();
+        let calling = async {
+            call(&address, "attacker:7000", &other).await;
+            assert_eq!(calls.caller(), None);
+            call(&address, "member:7000", &secret).await;
+        };
+        tokio::select! {
+            () = calling => {}
+            () = answer_without_cluster(&listener, &calls).unwrap() => {}
+        }
+        assert_eq!(calls.caller().as_deref(), Some("member:7000"));
+    }
+}
