@@ -41,6 +41,11 @@ impl Cluster {
         asked.unwrap_or(VOTERS_DEFAULT).clamp(3, 7) as usize
     }
 
+    /// The number of members that may vote.
+    pub fn possible_voters(&self) -> usize {
+        self.nodes.values().filter(|node| !node.voting.never_votes).count()
+    }
+
     /// The members that have not shut down gracefully, and so may serve clients.
     pub fn serving(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.nodes.iter().filter(|(_, node)| node.presence != Presence::Stopped).map(|(id, _)| *id)

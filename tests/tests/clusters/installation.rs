@@ -73,9 +73,10 @@ fn a_surplus_member_is_removed_when_it_is_silent_and_joins_again_when_it_starts(
     for node in &mut installed.nodes {
         let settings = [("CLUSTER_SIZE", "2"), ("REMOVE_AFTER", "15s"), ("PROMOTE_AFTER", "200ms")];
         node.environment.extend(settings.map(|(name, value)| (format!("PHALANX_{name}"), value.to_owned())));
-        node.start_in_background();
     }
-    until("all nodes are in one cluster", || (0..3).all(|at| installed.voters(at) == 3).then_some(()));
+    installed.nodes[2].environment.insert("PHALANX_MAY_VOTE".to_owned(), "off".to_owned());
+    installed.nodes.iter_mut().for_each(Node::start_in_background);
+    until("all nodes are in one cluster", || (0..3).all(|at| installed.voters(at) == 2).then_some(()));
     let removed = installed.nodes[2].admin.id();
     installed.nodes[2].kill();
     until("the leader has removed the node", || (installed.members(0).len() == 2).then_some(()));
@@ -83,7 +84,7 @@ fn a_surplus_member_is_removed_when_it_is_silent_and_joins_again_when_it_starts(
     // The node learns of its removal and ends. Its supervisor starts it again.
     assert!(!installed.nodes[2].run_until_exit().success());
     installed.nodes[2].start_in_background();
-    until("the node has joined again", || (installed.voters(2) == 3).then_some(()));
+    until("the node has joined again", || (installed.voters(2) == 2).then_some(()));
     assert_ne!(installed.nodes[2].admin.id(), removed);
     assert!(installed.dir.path().join(format!("node2/removed-{removed}")).is_dir());
 }

@@ -6,7 +6,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use model::{NodeId, cluster::ClusterChange};
+use model::{
+    NodeId,
+    cluster::{Cluster, ClusterChange},
+};
 use raft::Consensus;
 
 use crate::cluster::member::Member;
@@ -31,7 +34,8 @@ async fn remove_one(consensus: &Consensus, mut seen: FirstSeen, size: usize, aft
     let Some(followers) = consensus.followers(INTERVAL).await else { return seen };
     let cluster = consensus.cluster().borrow().clone();
     seen.retain(|id, _| followers.contains_key(id));
-    let members = followers.into_iter().filter(|(id, _)| cluster.nodes.contains_key(id));
+    let voters = consensus.status().voters;
+    let members = followers.into_iter().filter(|(id, _)| is_spare(&cluster, &voters, *id));
     let silences = members.map(|(id, silence)| {
         let known_for = seen.entry(id).or_insert_with(Instant::now).elapsed();
         (id, silence.unwrap_or(known_for))
@@ -42,6 +46,13 @@ async fn remove_one(consensus: &Consensus, mut seen: FirstSeen, size: usize, aft
         Err(error) => tracing::debug!(node = %node_id, %error, "a silent member is not removed yet"),
     }
     seen
+}
+
+/// True if the cluster tolerates the loss of as many nodes and zones without this member. A voter
+/// is never spare: it loses its vote first, if another member can take it.
+pub(super) fn is_spare(cluster: &Cluster, voters: &[NodeId], id: NodeId) -> bool {
+    let has_enough = cluster.possible_voters() > cluster.voters_max();
+    !voters.contains(&id) && cluster.nodes.get(&id).is_some_and(|node| node.voting.never_votes || has_enough)
 }
 
 /// Returns the follower to remove, given the time since each one last answered.
@@ -57,7 +68,26 @@ fn choose(
 
 #[cfg(test)]
 mod tests {
+    use model::cluster::Node;
+
     use super::*;
+
+    #[test]
+    fn voters_and_the_members_that_must_replace_them_are_not_spare() {
+        let spare = |may_vote: u64, voters: &[u64]| {
+            let mut cluster = Cluster::default();
+            for id in 1..=5 {
+                let mut node = Node::default();
+                (node.voting.never_votes, node.voting.voters_max) = (id > may_vote, Some(3));
+                cluster.nodes.insert(NodeId(id), node);
+            }
+            let voters: Vec<NodeId> = voters.iter().copied().map(NodeId).collect();
+            (1..=6).filter(|id| is_spare(&cluster, &voters, NodeId(*id))).collect::<Vec<u64>>()
+        };
+        assert_eq!(spare(3, &[1, 2, 3]), [4, 5]);
+        assert_eq!(spare(3, &[1, 2]), [4, 5]);
+        assert_eq!(spare(5, &[1, 2, 5]), [3, 4]);
+    }
 
     #[test]
     fn only_a_surplus_member_is_removed_and_the_longest_silence_counts() {
