@@ -47,6 +47,9 @@ pub struct Cluster {
     /// The public keys of removed nodes that are still part of the Raft group. These nodes may only
     /// make the calls that the group still needs, such as transferring the leadership.
     pub leaving: BTreeMap<NodeId, String>,
+    /// The members that the cluster has last removed by itself, newest first. They may join again.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub evicted: Vec<NodeId>,
     /// Earlier peppers by their numbers. API keys that were issued with them are still valid.
     pub old_peppers: BTreeMap<u32, Secret<String>>,
     /// The progress of ACME orders.

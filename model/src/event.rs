@@ -98,9 +98,10 @@ impl ClusterChange {
     pub fn subjects(&self) -> Vec<Subject> {
         let one = |kind: &str, name: String| vec![Subject { kind: kind.to_owned(), name, verb: None }];
         match self {
-            Self::Form { node_id, .. } | Self::Update { node_id, .. } | Self::Remove { node_id } => {
-                one("node", node_id.to_string())
-            }
+            Self::Form { node_id, .. }
+            | Self::Update { node_id, .. }
+            | Self::Remove { node_id }
+            | Self::Evict { node_id } => one("node", node_id.to_string()),
             Self::Admit { node, .. } => one("node", node.name.clone()),
             Self::PutJoinToken { id, .. } | Self::DeleteJoinToken { id } => one("join_token", id.clone()),
             // Several tokens can have the same label.

@@ -64,6 +64,7 @@ pub fn list(
         gossip_keys,
         ticket_secret,
         leaving: _,
+        evicted: _,
         old_peppers,
         orders: _,
         feature_level: _,

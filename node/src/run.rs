@@ -98,7 +98,13 @@ pub(crate) async fn run(
     runner.node.set_phase(Phase::Draining);
     tokio::select! {
         () = runner.stop(collector) => tracing::info!("stopped"),
-        () = shutdown_signal() => tracing::warn!("stopped immediately after a second signal"),
+        () = shutdown_signal() => {
+            tracing::warn!("stopped immediately after a second signal");
+            return result;
+        }
+    }
+    if result.is_err() {
+        rejoin::restart_if_removed(&runner.node.settings.data)?;
     }
     result
 }

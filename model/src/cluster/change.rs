@@ -16,6 +16,9 @@ use crate::{
     usage::QuotaUsage,
 };
 
+/// How many evicted members the cluster remembers.
+const EVICTED_MAX: usize = 1_024;
+
 /// A change of the [`Cluster`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -59,6 +62,11 @@ pub enum ClusterChange {
     /// Remove a member permanently. Join tokens that the member has used are deleted, because it
     /// could join again with them.
     Remove {
+        /// The member's id.
+        node_id: NodeId,
+    },
+    /// Remove a member automatically, because it is silent or stopped. The node may join again.
+    Evict {
         /// The member's id.
         node_id: NodeId,
     },
@@ -253,6 +261,7 @@ impl Cluster {
                 self.join_tokens.retain(|_, token| !token.used_by.contains(node_id));
                 ClusterOutcome::Done
             }
+            ClusterChange::Evict { node_id } => self.evict(*node_id),
             ClusterChange::Release { node_ids, secrets } => {
                 // After a leader change, the new leader may propose the same release again.
                 let leaving = self.leaving.len();
@@ -344,6 +353,18 @@ impl Cluster {
             | ClusterChange::Record
             | ClusterChange::AuditDelivered { .. } => ClusterOutcome::Done,
         }
+    }
+
+    fn evict(&mut self, id: NodeId) -> ClusterOutcome {
+        if let Some(node) = self.nodes.remove(&id) {
+            self.leaving.insert(id, node.public_key);
+            self.evicted.insert(0, id);
+            self.evicted.truncate(EVICTED_MAX);
+        }
+        for token in self.join_tokens.values_mut() {
+            token.used_by.remove(&id);
+        }
+        ClusterOutcome::Done
     }
 
     /// Rotates the secrets that all members know. The old ones are invalid at once.

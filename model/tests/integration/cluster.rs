@@ -247,6 +247,20 @@ fn two_members_cannot_have_the_same_address() {
 }
 
 #[test]
+fn only_an_evicted_member_may_join_again() {
+    let mut cluster = formed();
+    cluster.apply(&put_token("s", 9, 100), 2, 0);
+    cluster.apply(&admit("s", node(1, 1)), 3, 0);
+    cluster.apply(&admit("s", node(2, 2)), 4, 0);
+    cluster.apply(&ClusterChange::Evict { node_id: NodeId(3) }, 5, 0);
+    assert!(cluster.leaving.contains_key(&NodeId(3)) && cluster.join_tokens.len() == 1);
+    // An eviction that comes after the removal by an admin changes nothing.
+    cluster.apply(&ClusterChange::Remove { node_id: NodeId(4) }, 6, 0);
+    cluster.apply(&ClusterChange::Evict { node_id: NodeId(4) }, 7, 0);
+    assert_eq!(cluster.evicted, [NodeId(3)]);
+}
+
+#[test]
 fn nodes_and_tokens_are_limited() {
     let mut cluster = formed();
     cluster.apply(&put_token("s", u32::MAX, 100), 2, 0);

@@ -54,6 +54,7 @@ fn cluster_change_level(change: &ClusterChange) -> FeatureLevel {
         | ClusterChange::Admit { .. }
         | ClusterChange::Update { .. }
         | ClusterChange::Remove { .. }
+        | ClusterChange::Evict { .. }
         | ClusterChange::Release { .. }
         | ClusterChange::ReplaceSecrets { .. }
         | ClusterChange::PutJoinToken { .. }

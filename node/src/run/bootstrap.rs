@@ -50,10 +50,11 @@ impl Runner {
     pub(super) async fn resume(self: &Arc<Self>, identity: NodeIdentity) -> anyhow::Result<()> {
         let forming = identity::read_file(&self.forming_file())?;
         let admin = self.admin_listener().await?;
-        let member = self.become_member(identity.clone(), forming, admin, None).await?;
+        self.become_member(identity.clone(), forming, admin, None).await?;
         identity::remove_file(&self.forming_file())?;
-        if matches!(self.node.settings.bootstrap, Bootstrap::Auto) {
-            self.node.tasks.spawn(rejoin::end_if_removed(self.node.clone(), member, self.failed.clone()));
+        if self.node.settings.join_secret.is_some() && !self.node.settings.join.is_empty() {
+            let runner = self.clone();
+            self.node.tasks.spawn(async move { runner.rejoin_if_removed(true).await });
         }
         let runner = self.clone();
         self.node.tasks.spawn(async move { runner.resume_init(&identity).await });
@@ -75,7 +76,10 @@ impl Runner {
             }),
             Bootstrap::Join | Bootstrap::Auto => self.node.tasks.spawn(async move {
                 match runner.node.settings.join_secret.clone() {
-                    Some(secret) => runner.discover(&Calls::new(secret)).await,
+                    Some(secret) => {
+                        runner.discover(&Calls::new(secret)).await;
+                        runner.rejoin_if_removed(false).await;
+                    }
                     None => runner.join_with_token().await,
                 }
             }),

@@ -1,14 +1,20 @@
-//! Lets a removed node with `bootstrap = "auto"` rejoin as a new member (docs/adr/0066).
+//! Lets a removed node with the join secret rejoin as a new member (docs/adr/0066, 0137).
 //!
-//! The node writes a marker and exits. At the next start, it moves its old data to a subdirectory.
+//! The node writes a marker, stops, and executes its binary again. At that start, it moves its old
+//! data to a subdirectory.
 
-use std::{fs, io, path::Path, sync::Arc, time::Duration};
+use std::{env, fs, io, os::unix::process::CommandExt, path::Path, process::Command, time::Duration};
 
 use anyhow::Context;
+use cluster_proto::peer::{EvictionRequest, join_client::JoinClient};
 use model::NodeId;
-use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
 
-use crate::{cluster::member::Member, identity, node::Node, traffic};
+use super::Runner;
+use crate::{
+    cluster::member::{self, Member},
+    identity, traffic,
+};
 
 /// The marker, with the id of the removed member.
 const MARKER_FILE: &str = "removed.json";
@@ -16,30 +22,63 @@ const MARKER_FILE: &str = "removed.json";
 const OLD_DIR_PREFIX: &str = "removed-";
 /// Entries of the data directory that stay, at least in part.
 const PRESERVED_ENTRIES: [&str; 4] = [MARKER_FILE, "lock", traffic::FOLDER, "lost+found"];
-/// How often a starting node checks whether it was removed.
+/// How often a node checks whether it was removed.
 const INTERVAL: Duration = Duration::from_millis(200);
+/// The time between two requests about an eviction, and the time limit for each.
+const ASK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Shuts the node down if it learns of its removal before a quorum has confirmed its membership. A
-/// node that is removed later keeps running, so that `gwctl cluster leave` does not undo itself.
-pub(super) async fn end_if_removed(
-    node: Arc<Node>,
-    member: Arc<Member>,
-    failed: watch::Sender<Option<String>>,
-) {
-    while node.lease.age().is_none() {
-        if member.consensus.was_removed_itself() {
-            let marker = node.settings.data.join(MARKER_FILE);
-            let reason = match identity::write_file(&marker, &member.identity.node_id) {
-                Ok(()) => {
-                    "this node was removed from its cluster. At its next start, it joins again".to_owned()
-                }
-                Err(error) => error.to_string(),
-            };
-            failed.send_replace(Some(reason));
-            return;
+impl Runner {
+    /// Stops the node for a restart once the cluster has evicted it. A node that an admin has removed
+    /// keeps running, so that the removal does not undo itself. The exception is a node that
+    /// `has_resumed` from its disk, and learns of the removal before a quorum has confirmed it.
+    pub(super) async fn rejoin_if_removed(&self, has_resumed: bool) {
+        let Some(member) = self.node.member.get() else { return };
+        while !member.consensus.was_removed_itself() {
+            sleep(INTERVAL).await;
         }
-        tokio::time::sleep(INTERVAL).await;
+        if !has_resumed || self.node.lease.age().is_some() {
+            wait_until_evicted(&member).await;
+        }
+        let marker = self.node.settings.data.join(MARKER_FILE);
+        let reason = match identity::write_file(&marker, &member.identity.node_id) {
+            Ok(()) => "this node was removed from its cluster. It restarts, and joins again".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        self.failed.send_replace(Some(reason));
     }
+}
+
+/// Asks the other members in turn, until one says that this node was evicted.
+async fn wait_until_evicted(member: &Member) {
+    let me = member.identity.node_id;
+    loop {
+        let others = member::others(&member.consensus.cluster().borrow(), me);
+        for id in others {
+            let Ok(channel) = member.consensus.channel(id) else { continue };
+            let mut client = JoinClient::new(channel);
+            let reply = timeout(ASK_INTERVAL, client.check_eviction(EvictionRequest { node_id: me.0 })).await;
+            match reply {
+                Ok(Ok(reply)) if reply.get_ref().is_evicted => return,
+                Ok(Ok(_)) => sleep(ASK_INTERVAL).await,
+                Ok(Err(_)) | Err(_) => {}
+            }
+        }
+        sleep(ASK_INTERVAL).await;
+    }
+}
+
+/// If there is a marker, replaces this process with a new run of the same command.
+///
+/// # Errors
+/// Fails if the binary can't be executed.
+pub(super) fn restart_if_removed(data: &Path) -> anyhow::Result<()> {
+    if !data.join(MARKER_FILE).exists() {
+        return Ok(());
+    }
+    base::stderr::flush();
+    let error =
+        env::current_exe().and_then(|binary| Err(Command::new(binary).args(env::args_os().skip(1)).exec()));
+    error.context("this node was removed from its cluster, and can't restart itself. Start it to join again")
 }
 
 /// True if the data directory has the data of a removed member, which shows that a cluster exists.

@@ -75,6 +75,9 @@ pub(super) fn cluster_parts(cluster: &Cluster) -> BTreeMap<Vec<u8>, Vec<u8>> {
     if !cluster.leaving.is_empty() {
         parts.insert(b"l".to_vec(), json(&cluster.leaving));
     }
+    if !cluster.evicted.is_empty() {
+        parts.insert(b"e".to_vec(), json(&cluster.evicted));
+    }
     if !cluster.old_peppers.is_empty() {
         parts.insert(b"p".to_vec(), json(&cluster.old_peppers));
     }
@@ -95,6 +98,7 @@ pub(super) fn insert_cluster_part(cluster: &mut Cluster, part: &[u8], value: &[u
         Some((b'g', [])) => cluster.gossip_keys = read_json(value)?,
         Some((b's', [])) => cluster.ticket_secret = Some(read_json(value)?),
         Some((b'l', [])) => cluster.leaving = read_json(value)?,
+        Some((b'e', [])) => cluster.evicted = read_json(value)?,
         Some((b'p', [])) => cluster.old_peppers = read_json(value)?,
         Some((b'o', name)) => {
             let name = Name::new(&text(name)?).map_err(|_| bad("a certificate's name is not valid"))?;

@@ -147,7 +147,9 @@ impl Command {
     /// Returns the node that this command removes, if it is a removal.
     pub(crate) fn removed_node(&self) -> Option<NodeId> {
         match self {
-            Self::Cluster(ClusterChange::Remove { node_id }) => Some(*node_id),
+            Self::Cluster(ClusterChange::Remove { node_id } | ClusterChange::Evict { node_id }) => {
+                Some(*node_id)
+            }
             _ => None,
         }
     }

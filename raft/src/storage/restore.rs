@@ -130,6 +130,7 @@ impl RestoreSource {
         }
         cluster.nodes = BTreeMap::from([(NodeId(me), node)]);
         cluster.leaving.clear();
+        cluster.evicted.clear();
         cluster.join_tokens.clear();
         // The freeze was meant for the old cluster, for example while this backup was made.
         cluster.freeze = None;

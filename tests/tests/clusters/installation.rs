@@ -68,10 +68,10 @@ fn nodes_with_the_same_secret_find_together_and_replace_a_lost_one() {
 }
 
 #[test]
-fn a_surplus_member_is_removed_when_it_is_silent_and_joins_again_when_it_starts() {
+fn a_surplus_member_is_removed_when_it_is_silent_and_joins_again_by_itself() {
     let mut installed = Installation::new(3);
     for node in &mut installed.nodes {
-        let settings = [("CLUSTER_SIZE", "2"), ("REMOVE_AFTER", "15s"), ("PROMOTE_AFTER", "200ms")];
+        let settings = [("CLUSTER_SIZE", "2"), ("REMOVE_AFTER", "5s"), ("PROMOTE_AFTER", "200ms")];
         node.environment.extend(settings.map(|(name, value)| (format!("PHALANX_{name}"), value.to_owned())));
     }
     installed.nodes[2].environment.insert("PHALANX_MAY_VOTE".to_owned(), "off".to_owned());
@@ -81,12 +81,23 @@ fn a_surplus_member_is_removed_when_it_is_silent_and_joins_again_when_it_starts(
     installed.nodes[2].kill();
     until("the leader has removed the node", || (installed.members(0).len() == 2).then_some(()));
 
-    // The node learns of its removal and ends. Its supervisor starts it again.
-    assert!(!installed.nodes[2].run_until_exit().success());
+    // The node learns of its removal at its start, and needs no supervisor.
     installed.nodes[2].start_in_background();
-    until("the node has joined again", || (installed.voters(2) == 2).then_some(()));
-    assert_ne!(installed.nodes[2].admin.id(), removed);
-    assert!(installed.dir.path().join(format!("node2/removed-{removed}")).is_dir());
+    let wait_for_rejoin = |old: u64| {
+        until("the node has joined again", || {
+            let is_new = installed.dir.path().join(format!("node2/removed-{old}")).is_dir();
+            (is_new && installed.voters(2) == 2 && installed.nodes[2].admin.is_ready()).then_some(())
+        });
+        assert_ne!(installed.nodes[2].admin.id(), old);
+    };
+    wait_for_rejoin(removed);
+
+    // The node learns of its removal while it runs.
+    let removed = installed.nodes[2].admin.id();
+    installed.nodes[2].pause();
+    until("the leader has removed the node", || (!installed.members(0).contains(&removed)).then_some(()));
+    installed.nodes[2].resume();
+    wait_for_rejoin(removed);
 }
 
 #[test]

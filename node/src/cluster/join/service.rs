@@ -10,7 +10,7 @@ use base::clock;
 use cluster_proto::{
     PROTOCOL, PROTOCOL_MIN,
     peer::{
-        JoinReply, JoinRequest,
+        EvictionReply, EvictionRequest, JoinReply, JoinRequest,
         join_client::JoinClient,
         join_server::{Join, JoinServer},
     },
@@ -265,6 +265,14 @@ impl<G: Group> Join for JoinService<G> {
             let secret_proof = proof.map(|(secret, ca_sha256)| secret.proof(&ca_sha256)).unwrap_or_default();
             Response::new(JoinReply { secret_proof, ..reply })
         })
+    }
+
+    async fn check_eviction(
+        &self,
+        request: Request<EvictionRequest>,
+    ) -> Result<Response<EvictionReply>, Status> {
+        let is_evicted = self.cluster.borrow().evicted.contains(&NodeId(request.get_ref().node_id));
+        Ok(Response::new(EvictionReply { is_evicted }))
     }
 }
 

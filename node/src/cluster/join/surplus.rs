@@ -41,7 +41,7 @@ async fn remove_one(consensus: &Consensus, mut seen: FirstSeen, size: usize, aft
         (id, silence.unwrap_or(known_for))
     });
     let Some(node_id) = choose(silences.collect(), cluster.nodes.len(), size, after) else { return seen };
-    match consensus.cluster_change(ClusterChange::Remove { node_id }, AUTHOR, None, TIMEOUT).await {
+    match consensus.cluster_change(ClusterChange::Evict { node_id }, AUTHOR, None, TIMEOUT).await {
         Ok(_) => tracing::warn!(node = %node_id, size, "removed a silent member above `cluster_size`"),
         Err(error) => tracing::debug!(node = %node_id, %error, "a silent member is not removed yet"),
     }
