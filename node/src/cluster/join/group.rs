@@ -19,6 +19,9 @@ pub(crate) trait Group: Clone + Send + Sync + 'static {
     /// The leader, if there is one.
     fn leader(&self) -> Option<NodeId>;
 
+    /// The members with a vote.
+    fn voters(&self) -> Vec<NodeId>;
+
     /// A mutually authenticated channel to another member.
     fn channel(&self, node: NodeId) -> Result<raft::Channel, raft::Error>;
 
@@ -33,6 +36,10 @@ pub(crate) trait Group: Clone + Send + Sync + 'static {
 impl Group for Consensus {
     fn leader(&self) -> Option<NodeId> {
         self.status().leader
+    }
+
+    fn voters(&self) -> Vec<NodeId> {
+        self.status().voters
     }
 
     fn channel(&self, node: NodeId) -> Result<raft::Channel, raft::Error> {

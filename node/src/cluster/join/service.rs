@@ -17,7 +17,7 @@ use cluster_proto::{
 };
 use model::{
     Code, NodeId,
-    cluster::{Cluster, ClusterChange, ClusterOutcome, JoinToken, Node, Presence, Voting},
+    cluster::{Cluster, ClusterChange, ClusterOutcome, JoinToken, NODES_MAX, Node, Presence, Voting},
 };
 use rustls::CertificateError;
 use tokio::{
@@ -26,7 +26,7 @@ use tokio::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{Group, JOIN_TIMEOUT, connect_checked, rate::AddressRates, status, tls_error};
+use super::{Group, JOIN_TIMEOUT, connect_checked, rate::AddressRates, status, surplus::is_spare, tls_error};
 use crate::{
     auth_failures::{AuthFailures, PEER_PORT},
     identity::{self, NodeIdentity, ServerCheck},
@@ -160,6 +160,7 @@ impl<G: Group> JoinService<G> {
             let name = cluster.name_of(node_id);
             return Err(status(Code::Unavailable, format!("node {name} had this address: try again")));
         }
+        self.make_room(&public_key).await?;
         let node = Node {
             name: request.name,
             address: request.advertise,
@@ -206,6 +207,18 @@ impl<G: Group> JoinService<G> {
             members: self.group.members(),
             secret_proof: String::new(),
         })
+    }
+
+    /// Evicts the oldest stopped member if the cluster is too full for the node with this key.
+    async fn make_room(&self, public_key: &str) -> Result<(), Status> {
+        let (cluster, voters) = (self.cluster.borrow().clone(), self.group.voters());
+        let is_full =
+            cluster.nodes.values().filter(|node| node.public_key != public_key).count() >= NODES_MAX;
+        let mut stopped = cluster.nodes.keys().copied().filter(|id| is_full && cluster.is_stopped(*id));
+        let Some(node_id) = stopped.find(|id| is_spare(&cluster, &voters, *id)) else { return Ok(()) };
+        self.group.propose(ClusterChange::Evict { node_id }, "join").await.map_err(refusal)?;
+        tracing::warn!(node = %node_id, "removed a stopped member, because the cluster is full");
+        Ok(())
     }
 
     /// True if this join token is derived from the join secret.

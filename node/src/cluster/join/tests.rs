@@ -9,7 +9,7 @@ use base::clock;
 use cluster_proto::{common::KnownMember, peer::join_server::Join};
 use model::{
     NodeId,
-    cluster::{Cluster, ClusterChange, ClusterOutcome, Node, Role},
+    cluster::{Cluster, ClusterChange, ClusterOutcome, NODES_MAX, Node, Presence, Role},
 };
 use raft::server_name;
 use tempfile::TempDir;
@@ -36,6 +36,10 @@ struct Shared {
 impl Group for Shared {
     fn leader(&self) -> Option<NodeId> {
         Some(self.leader.load(Ordering::SeqCst)).filter(|leader| *leader != 0).map(NodeId)
+    }
+
+    fn voters(&self) -> Vec<NodeId> {
+        vec![NodeId(1)]
     }
 
     fn channel(&self, node: NodeId) -> Result<raft::Channel, raft::Error> {
@@ -195,6 +199,21 @@ async fn a_follower_passes_a_join_on_and_a_member_renews_its_own_certificate() {
         (Code::Denied, true),
         "{error}"
     );
+}
+
+#[tokio::test]
+async fn a_join_into_a_full_cluster_evicts_a_stopped_member() {
+    let fixture = Fixture::new().await;
+    fixture.group.cluster.send_modify(|cluster| {
+        for id in (10_000..).take(NODES_MAX - 1) {
+            let presence = if id == 10_000 { Presence::Running } else { Presence::Stopped };
+            Arc::make_mut(cluster).nodes.insert(NodeId(id), Node { presence, ..Node::default() });
+        }
+    });
+    let (data, listener) = (tempfile::tempdir().unwrap(), listen().await);
+    let (info, text) = (node_info("two", &listener), fixture.token.text());
+    join(data.path(), &fixture.address, &Invitation::Token(&text), &info, &listener).await.unwrap();
+    assert_eq!(fixture.before().evicted, [NodeId(10_001)]);
 }
 
 #[tokio::test]
