@@ -71,6 +71,7 @@ problems! {
     LimitsCutOff "The rate limits of another node do not arrive.";
     SinkBehind "A sink does not take its data, or not fast enough.";
     CertificateEnds "A certificate expires soon or has expired, or a host has lost its certificate.";
+    FewVoters "The cluster has several nodes, but too few may vote to tolerate a failure.";
     BackupFailed "A node can't write its scheduled backup.";
     DiskFull "Little space is left on a disk.";
     DiskSlow "Writes to a disk take long.";

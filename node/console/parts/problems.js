@@ -46,6 +46,7 @@ const TITLES = {
   SinkBehind: (name) => `Sink ${name} is behind`,
   CertificateEnds: (name) =>
     name ? `Certificate ${name} needs renewal` : "A node can't renew its certificate",
+  FewVoters: () => "The cluster tolerates no failure",
   BackupFailed: (node) => `The backup of ${node} has failed`,
   DiskFull: () => "A disk is almost full",
   DiskSlow: () => "A disk is slow",

@@ -122,14 +122,14 @@ fn a_certificate_that_ends_a_wrong_clock_and_a_lost_majority_are_found() {
         "--key",
         &key_file,
     ]);
-    until_found(&cluster, &["CertificateEnds"]);
+    until_found(&cluster, &["CertificateEnds", "FewVoters"]);
     cluster.admin(0).must("DELETE", "/v1/certificates/shop", &Value::Null);
-    until_found(&cluster, &[]);
+    until_found(&cluster, &["FewVoters"]);
 
     cluster.nodes[1].kill();
     Preload::build(dir.path()).load(&mut cluster.nodes[1], 3_600);
     cluster.nodes[1].start();
-    until_found(&cluster, &["ClockOff"]);
+    until_found(&cluster, &["FewVoters", "ClockOff"]);
 
     cluster.nodes[1].kill();
     until("the doctor misses the majority", || {
@@ -137,7 +137,7 @@ fn a_certificate_that_ends_a_wrong_clock_and_a_lost_majority_are_found() {
     });
     cluster.nodes[1].environment = usual.into();
     cluster.nodes[1].start();
-    until_found(&cluster, &[]);
+    until_found(&cluster, &["FewVoters"]);
 }
 
 #[test]
