@@ -114,16 +114,27 @@ pub(crate) async fn for_members(
     nodes
 }
 
-/// Like [`for_members`], for this node and all others that have not shut down gracefully.
-pub(crate) async fn for_all(member: &Member, goal: Goal, limit: Duration) -> Vec<NodeId> {
+/// Like [`for_members`], for all members that the cluster has not scaled in. A stopped member counts,
+/// because it serves its old config if it starts again in a partition.
+pub(crate) async fn for_all(node: &Node, member: &Member, goal: Goal, limit: Duration) -> Vec<NodeId> {
+    let without_scaled_in = |mut ids: Vec<NodeId>| {
+        let scaled_in = member.scaled_in(node.settings.cluster_size);
+        ids.retain(|id| !scaled_in.contains(id));
+        ids
+    };
     let me = member.identity.node_id;
-    let all = [vec![me], others(&member.consensus.cluster().borrow(), me)].concat();
-    for_members(member, all, usize::MAX, goal, limit).await
+    let others = member.consensus.cluster().borrow().nodes.keys().copied().filter(|id| *id != me).collect();
+    let all = [vec![me], without_scaled_in(others)].concat();
+    // The cluster may scale in during the wait.
+    without_scaled_in(for_members(member, all, usize::MAX, goal, limit).await)
 }
 
-/// Like [`for_all`], with a `limit` that is meant for nearby members.
+/// Like [`for_members`], for this node and all others that have not shut down gracefully. `limit` is
+/// meant for nearby members.
 pub(crate) async fn briefly(member: &Member, goal: Goal, limit: Duration) -> Vec<NodeId> {
-    for_all(member, goal, limit + member.consensus.distance_allowance()).await
+    let me = member.identity.node_id;
+    let running = [vec![me], others(&member.consensus.cluster().borrow(), me)].concat();
+    for_members(member, running, usize::MAX, goal, limit + member.consensus.distance_allowance()).await
 }
 
 /// Waits briefly until all members serve what was committed.

@@ -23,11 +23,7 @@ fn all_voters_of_six_nodes_can_be_shut_down_at_once() {
         assert!(cluster.nodes[*index].wait_for_exit().success());
     }
     let admin = cluster.admin(staying[0]);
-    let written = admin.must("PUT", "/v1/consumers/after?wait=all", &json!({}));
-    assert!(written["lagging"].as_array().is_none_or(Vec::is_empty), "{written}");
-    // All nodes have the name of this machine, so the id follows the name.
-    let skipped = format!("#{} was shut down", roles[voters[0]]["id"]);
-    assert!(written["warnings"].to_string().contains(&skipped), "{written}");
+    admin.must("PUT", "/v1/consumers/first", &json!({}));
     until("the stopped nodes are no problem, and take no share of limits", || {
         let stopped = members(&cluster, staying[0]).iter().filter(|one| one["health"] == "stopped").count();
         let metrics = String::from_utf8(admin.ask("GET", "/metrics", &Value::Null).ok()?.body).ok()?;
@@ -35,6 +31,11 @@ fn all_voters_of_six_nodes_can_be_shut_down_at_once() {
         let has_all = has("phalanx_rate_limit_nodes 3") && has("phalanx_rate_limit_part 1");
         (stopped == 3 && has_all && admin.status()["tolerates"] == 1).then_some(())
     });
+    let written = admin.must("PUT", "/v1/consumers/after?wait=all", &json!({}));
+    assert!(written["lagging"].as_array().is_none_or(Vec::is_empty), "{written}");
+    // All nodes have the name of this machine, so the id follows the name.
+    let skipped = format!("#{} was shut down", roles[voters[0]]["id"]);
+    assert!(written["warnings"].to_string().contains(&skipped), "{written}");
 
     cluster.nodes[voters[0]].start();
     until("the node is back, without a vote", || {
@@ -60,4 +61,25 @@ fn a_node_that_may_not_vote_replaces_no_voter() {
     };
     assert_eq!([remove(1), remove(2)], [204, 409], "the last node that may vote stays");
     cluster.admin(0).must("PUT", "/v1/consumers/after?wait=all", &json!({}));
+}
+
+#[test]
+fn a_stopped_member_lags_unless_the_cluster_has_scaled_in() {
+    let mut cluster = Cluster::form(3);
+    let stopped = cluster.admin(2).id();
+    assert!(cluster.nodes[2].stop().success());
+    cluster.leader_among(&[0, 1]);
+    for (method, path, body) in
+        [("PUT", "consumers/ann", json!({})), ("POST", "cache/purge", json!({"tags": ["a"]}))]
+    {
+        until("only the stopped member lags", || {
+            let answer =
+                cluster.admin(0).ask(method, &format!("/v1/{path}?wait=all&timeout=1s"), &body).ok()?;
+            let written: Value = serde_json::from_slice(&answer.body).ok()?;
+            (written["lagging"] == json!([stopped])).then_some(())
+        });
+    }
+    cluster.nodes[2].start();
+    let written = cluster.admin(0).must("PUT", "/v1/consumers/bob?wait=all", &json!({}));
+    assert!(written["lagging"].as_array().is_none_or(Vec::is_empty), "{written}");
 }

@@ -79,7 +79,7 @@ async fn purge(node: &Node, call: &Context, purges: Vec<Purge>) -> Result<PurgeR
             return Err(Refusal::from_code(Code::Internal, "the purge has no number"));
         }
     };
-    let lagging = write::wait_for(member, &options, Goal::Purged(number)).await;
+    let lagging = write::wait_for(node, member, &options, Goal::Purged(number)).await;
     Ok(PurgeResult { number, lagging })
 }
 

@@ -32,7 +32,7 @@ pub(super) async fn bypasses(node: &Node, config: &Config, ops: Vec<Op>) -> Vec<
     warnings
 }
 
-/// Returns a warning for each member that `wait=all` leaves out. Such a member may have started
+/// Returns a warning for each stopped member, also if the cluster has scaled in. It may have started
 /// again without contact to the cluster, and then serves its old config.
 pub(super) fn stopped_members(cluster: &Cluster) -> Vec<String> {
     let stopped = cluster.nodes.keys().filter(|id| cluster.is_stopped(**id)).take(WARNINGS_MAX);

@@ -263,7 +263,7 @@ async fn propose(
                 .push("a new policy answers 503 until the leader has created its first key".to_owned()),
         }
     }
-    let lagging = wait_for(member, &options, Goal::Installed(usable)).await;
+    let lagging = wait_for(node, member, &options, Goal::Installed(usable)).await;
     if matches!(options.wait, WaitFor::All) {
         warnings.extend(warnings::stopped_members(&member.consensus.cluster().borrow()));
     }
@@ -301,11 +301,16 @@ fn check_policy_types(node: &Node, member: &Member, ops: &[Op]) -> Result<(), Re
 }
 
 /// Waits until the nodes that the client named have reached the goal. Returns the late nodes.
-pub(crate) async fn wait_for(member: &Member, options: &WriteOptions, goal: Goal) -> Vec<NodeId> {
+pub(crate) async fn wait_for(
+    node: &Node,
+    member: &Member,
+    options: &WriteOptions,
+    goal: Goal,
+) -> Vec<NodeId> {
     match options.wait {
         WaitFor::Nobody => Vec::new(),
         WaitFor::Node(id) => wait::for_members(member, vec![id], 1, goal, options.timeout).await,
-        WaitFor::All => wait::for_all(member, goal, options.timeout).await,
+        WaitFor::All => wait::for_all(node, member, goal, options.timeout).await,
         WaitFor::Quorum => {
             let voters = member.consensus.status().voters;
             let majority = voters.len() / 2 + 1;
