@@ -76,6 +76,14 @@ struct CheckContext<'a> {
     now_ms: u64,
 }
 
+impl CheckContext<'_> {
+    /// True if the cluster accepts changes, as far as this node knows.
+    fn has_quorum(&self) -> bool {
+        let consensus = &self.member.consensus;
+        consensus.status().quorum && !consensus.lacks_majority(self.followers.as_ref())
+    }
+}
+
 /// All checks of a single node.
 const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 15] = [
     members::check,

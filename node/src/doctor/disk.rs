@@ -49,14 +49,14 @@ pub(super) async fn measure_space(data: PathBuf) -> Option<(u64, u64)> {
 }
 
 /// Finds the faults of all members, because a node whose disk hangs may not answer.
-fn find_faults(member: &Member) -> Vec<FoundProblem> {
+fn find_faults(member: &Member, has_quorum: bool) -> Vec<FoundProblem> {
     let cluster = member.consensus.cluster().borrow().clone();
     let found = cluster.nodes.iter().filter_map(|(id, node)| {
         let fault = member.consensus.fault(*id)?;
         let name = &node.name;
         let next = match fault {
             Fault::Stalled(_) | Fault::Failed(_) => {
-                format!("repair the disk of the node, or replace the node: gwctl cluster remove {name}")
+                format!("repair the disk of the node{}", super::members::removal_advice(name, has_quorum))
             }
             Fault::RolledBack => {
                 "wait until the node has caught up, and stop no other node until then".to_owned()
@@ -74,7 +74,7 @@ fn find_faults(member: &Member) -> Vec<FoundProblem> {
 
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let data = &visit.node.settings.data;
-    let mut found = find_faults(visit.member);
+    let mut found = find_faults(visit.member, visit.has_quorum());
     if let Some((free, total)) = visit.space
         && is_full(free, total)
     {

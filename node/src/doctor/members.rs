@@ -10,8 +10,12 @@ use model::{
 use raft::Status;
 
 use super::CheckContext;
-use crate::cluster::reachability::{Quorum, Reachability, SILENCE_MAX};
+use crate::cluster::{
+    member::Member,
+    reachability::{Quorum, Reachability, SILENCE_MAX},
+};
 
+const RECOVERY_RECIPE: &str = "docs/recipes/recovery.md#quorum-is-lost";
 /// A member that was silent for longer is down. A restart or a busy machine takes less time.
 const DOWN_AFTER: Duration = Duration::from_secs(10);
 /// A loss of the quorum is reported once it has lasted this long.
@@ -51,9 +55,10 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
         let missing: Vec<String> = missing.map(|id| member.name_of(*id)).collect();
         found.extend(describe_lost_quorum(visit, &status, &missing));
     }
+    let has_quorum = visit.has_quorum();
     let scaled_in = member.scaled_in(visit.node.settings.cluster_size);
     for (id, node) in cluster.nodes.iter().filter(|(id, _)| **id != me && !scaled_in.contains(*id)) {
-        found.extend(diagnose(*id, node, reach(*id, DOWN_AFTER), silence(*id)));
+        found.extend(diagnose(*id, node, reach(*id, DOWN_AFTER), silence(*id), has_quorum));
     }
     found
 }
@@ -85,10 +90,36 @@ fn describe_lost_quorum(
     };
     let next = match missing {
         [] => "check that the voters reach each other on the peer port, by TCP".to_owned(),
-        _ => format!("{action} {}. gwctl cluster status has the details", missing.join(", ")),
+        _ => format!(
+            "{action} {}. gwctl cluster status has the details. If they are permanently lost, follow \
+             {RECOVERY_RECIPE}. Of the nodes that answer, {} has the newest config",
+            missing.join(", "),
+            member.name_of(newest_survivor(member, status)),
+        ),
     };
     let clients = "not affected; each node serves its last config";
     Some(FoundProblem::new(ProblemKind::NoQuorum, "cluster", what, clients, next).critical())
+}
+
+/// Returns the member with the highest revision among those that answer. A voter wins a tie, because
+/// its log may have acknowledged changes that it has not applied.
+fn newest_survivor(member: &Member, status: &Status) -> NodeId {
+    let peers = member.gossip.peers();
+    let heard = peers.iter().filter(|peer| peer.last_contact.is_some_and(|at| at.elapsed() <= SILENCE_MAX));
+    let revisions = heard.filter_map(|peer| Some((peer.facts.as_ref()?.applied, peer.node_id)));
+    let own = (member.consensus.config().borrow().revision, member.identity.node_id);
+    let newest =
+        revisions.chain([own]).max_by_key(|(revision, id)| (*revision, status.voters.contains(id), *id));
+    newest.unwrap_or(own).1
+}
+
+/// Returns the end of the advice for a node that may be beyond repair. A removal needs a quorum.
+pub(super) fn removal_advice(name: &str, has_quorum: bool) -> String {
+    if has_quorum {
+        format!(", or remove it: gwctl cluster remove {name}")
+    } else {
+        format!(". If most voters are permanently lost, follow {RECOVERY_RECIPE}")
+    }
 }
 
 /// `silence` is the time since the last datagram of the member arrived.
@@ -97,6 +128,7 @@ fn diagnose(
     node: &cluster::Node,
     reach: Reachability,
     silence: Duration,
+    has_quorum: bool,
 ) -> Option<FoundProblem> {
     let cluster::Node { name, address, .. } = node;
     if reach.replicates == Some(true) {
@@ -116,7 +148,7 @@ fn diagnose(
             id,
             format!("node {name} does not answer"),
             "not affected if the load balancer leaves the node out, or its floating IPs have moved",
-            format!("start the node at {address}, or remove it: gwctl cluster remove {name}"),
+            format!("start the node at {address}{}", removal_advice(name, has_quorum)),
         )
         .critical()
     })
@@ -125,6 +157,13 @@ fn diagnose(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_removal_is_only_advised_with_a_quorum() {
+        assert!(removal_advice("b", true).ends_with("gwctl cluster remove b"));
+        let advice = removal_advice("b", false);
+        assert!(advice.contains(RECOVERY_RECIPE) && !advice.contains("remove"), "{advice}");
+    }
 
     #[test]
     fn a_silent_member_is_down_unless_only_udp_is_blocked() {
@@ -139,7 +178,7 @@ mod tests {
         let problem = |silence_s, replicates| {
             let silence = Duration::from_secs(silence_s);
             let reach = Reachability { replicates, gossips: silence <= DOWN_AFTER };
-            diagnose(NodeId(2), &node, reach, silence).map(|found| found.problem)
+            diagnose(NodeId(2), &node, reach, silence, true).map(|found| found.problem)
         };
         assert_eq!(problem(9, Some(false)), None);
         assert_eq!(problem(11, Some(true)), None);
