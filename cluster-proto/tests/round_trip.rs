@@ -66,6 +66,7 @@ fn founding() -> impl Strategy<Value = Founding> {
             ca_key: Secret(ca_key),
             pepper: Secret(pepper),
             pepper_number: 0,
+            restored_revision: 0,
         }
     })
 }

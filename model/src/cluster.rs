@@ -94,6 +94,9 @@ pub struct Founding {
     /// The number of peppers that the cluster had before this one.
     #[serde(default)]
     pub pepper_number: u32,
+    /// The revision of the previous epoch from which this epoch was restored, or 0.
+    #[serde(default)]
+    pub restored_revision: u64,
 }
 
 /// A member of the cluster.

@@ -190,6 +190,7 @@ mod tests {
             ca_key: Secret("hush".into()),
             pepper: Secret("hush".into()),
             pepper_number: 0,
+            restored_revision: 0,
         };
         let mut cluster = Cluster { founding: Some(founding), ..Cluster::default() };
         cluster.gossip_keys = vec![GossipKey { id: 1, secret: Secret("hush".into()) }];

@@ -150,6 +150,7 @@ pub(crate) fn found(data: &Path, info: &NodeInfo) -> Result<Founded, Error> {
             ca_key: authority.key(),
             pepper: tokens::secret(),
             pepper_number: 0,
+            restored_revision: 0,
         },
         node_id,
         node,

@@ -6,6 +6,7 @@ mod hangup;
 mod member;
 mod outage;
 mod rejoin;
+mod restored;
 mod start;
 
 use std::{ops::ControlFlow, pin::pin, sync::Arc, thread::JoinHandle, time::Duration};

@@ -118,6 +118,9 @@ pub struct JoinResult {
     /// True if the node was a member before the request, which has therefore changed nothing.
     #[serde(default)]
     pub was_member: bool,
+    /// True if the node exits, and joins the restored cluster with a new id at its next start.
+    #[serde(default)]
+    pub restarts: bool,
 }
 
 /// A request that creates a join token.

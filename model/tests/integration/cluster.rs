@@ -35,6 +35,7 @@ fn form() -> ClusterChange {
             ca_key: Secret(text()),
             pepper: Secret(text()),
             pepper_number: 0,
+            restored_revision: 0,
         },
         node_id: NodeId(FORMED_AT),
         node: node(0, 0),

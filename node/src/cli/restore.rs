@@ -81,11 +81,11 @@ pub(crate) async fn run(
     let _ = writeln!(
         io::stdout(),
         "{} is now the data directory of node {} in the restored cluster, with epoch {} and revision {revision}.\n\n\
-         1. Stop all members of the old cluster that still run: they would keep serving the old config.\n\
+         1. Make no more changes in the old cluster. Its members serve the old config until they join this one.\n\
          2. Start this node: gwnode run --data {} ...\n\
          3. Delete the admin tokens that were revoked since the backup: gwctl --socket {socket} token list\n\
          4. Rotate the old secrets, which are valid again: gwctl --socket {socket} cluster rotate-secrets\n\
-         5. Let the other nodes join with empty data directories: gwctl --socket {socket} cluster token create --uses 16\n\n\
+         5. Let the other nodes join, one at a time: gwctl --socket {socket} cluster token create --uses 16\n\n\
          Settings are not restored. Give each node its settings again, above all backup_dir and backup_encrypt_to: \
          without them, it writes no backups.\n\n\
          All changes and traffic statistics since the backup are lost. API keys and admin tokens that were revoked since then are valid again: \

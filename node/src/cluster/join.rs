@@ -105,20 +105,7 @@ pub(crate) async fn join(
             key
         }
     };
-    let request = JoinRequest {
-        csr_der: key.csr()?.into(),
-        name: info.name.clone(),
-        advertise: info.advertise.clone(),
-        admin: info.admin.clone(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        protocol_min: cluster_proto::PROTOCOL_MIN,
-        protocol_max: cluster_proto::PROTOCOL,
-        feature_level: model::feature::supported_level(),
-        zone: info.voting.zone.clone(),
-        never_votes: info.voting.never_votes,
-        voters_max: info.voting.voters_max,
-        ..JoinRequest::default()
-    };
+    let request = request_without_token(info, key.csr()?);
     let answering = answer(listener, &key, calls)?;
     let asking = async {
         let stream = connect_with_timeout(address, parsed.as_ref().map(|token| token.ca_sha256)).await?;
@@ -146,6 +133,38 @@ pub(crate) async fn join(
     identity.store()?;
     identity::remove_file(&file)?;
     Ok(identity)
+}
+
+/// Asks the cluster at `address` for its id and epoch, without joining it. Fails unless the cluster
+/// accepts the token.
+pub(crate) async fn dry_run(
+    address: &str,
+    token: &str,
+    info: &NodeInfo,
+    identity: &NodeIdentity,
+) -> Result<JoinReply, Error> {
+    let token = tokens::Join::parse(token)?;
+    let stream = connect_with_timeout(address, Some(token.ca_sha256)).await?;
+    let (token_id, token_secret) = (token.id.clone(), token.secret.clone());
+    let request = request_without_token(info, identity.csr()?);
+    ask(address, stream, JoinRequest { token_id, token_secret, dry_run: true, ..request }).await
+}
+
+fn request_without_token(info: &NodeInfo, csr: Vec<u8>) -> JoinRequest {
+    JoinRequest {
+        csr_der: csr.into(),
+        name: info.name.clone(),
+        advertise: info.advertise.clone(),
+        admin: info.admin.clone(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        protocol_min: cluster_proto::PROTOCOL_MIN,
+        protocol_max: cluster_proto::PROTOCOL,
+        feature_level: model::feature::supported_level(),
+        zone: info.voting.zone.clone(),
+        never_votes: info.voting.never_votes,
+        voters_max: info.voting.voters_max,
+        ..JoinRequest::default()
+    }
 }
 
 /// Connects to a member within the time limit. `ca_sha256`, if given, pins the member's CA.

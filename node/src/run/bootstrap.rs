@@ -15,7 +15,7 @@ use model::Code;
 use super::{
     Runner,
     forming::{FORMING_FILE, write_secret},
-    rejoin,
+    rejoin, restored,
 };
 use crate::{
     cluster::join::{self, Calls, Invitation},
@@ -30,7 +30,7 @@ use crate::{
 /// Fails if a token file of the first cluster exists.
 pub(super) fn must_be_first_init(settings: &Settings) -> anyhow::Result<()> {
     let is_unfinished = settings.data.join(FORMING_FILE).exists();
-    if settings.bootstrap != Bootstrap::Init || is_unfinished {
+    if settings.bootstrap != Bootstrap::Init || is_unfinished || restored::is_moving(&settings.data) {
         return Ok(());
     }
     let files = [&settings.join_token_file, &settings.admin_token_file].into_iter().flatten();
@@ -52,6 +52,7 @@ impl Runner {
         let admin = self.admin_listener().await?;
         self.become_member(identity.clone(), forming, admin, None).await?;
         identity::remove_file(&self.forming_file())?;
+        identity::remove_file(&self.node.settings.data.join(restored::MOVE_FILE))?;
         if self.node.settings.join_secret.is_some() && !self.node.settings.join.is_empty() {
             let runner = self.clone();
             self.node.tasks.spawn(async move { runner.rejoin_if_removed(true).await });
@@ -65,6 +66,11 @@ impl Runner {
     pub(super) fn bootstrap(self: &Arc<Self>) {
         let runner = self.clone();
         match self.node.settings.bootstrap {
+            _ if restored::is_moving(&self.node.settings.data) => self.node.tasks.spawn(async move {
+                if let Err(error) = runner.finish_move().await {
+                    runner.failed.send_replace(Some(format!("join the restored cluster: {error}")));
+                }
+            }),
             Bootstrap::None => tracing::info!(
                 socket = %self.node.socket_path().display(),
                 "in no cluster: gwctl cluster init, or gwctl cluster join"

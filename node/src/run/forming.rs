@@ -69,6 +69,9 @@ impl Formation for Runner {
                 );
                 return Err(Error::refused(Code::Conflict, reason));
             }
+            if Box::pin(self.start_move(&member, address, token, advertise)).await? {
+                return Ok(JoinResult { restarts: true, ..join_result(&member.identity, false) });
+            }
             let same = tokens::Join::parse(token)
                 .is_ok_and(|token| member.identity.ca_sha256().is_ok_and(|ca| ca == token.ca_sha256));
             if same && member.consensus.status().leader.is_none() && member.since.elapsed() > JOINING_MAX {
@@ -82,8 +85,7 @@ impl Formation for Runner {
                 return Err(Error::refused(Code::Conflict, reason));
             }
             if same {
-                // Most likely a retry of a join that worked. But a restored cluster has the same
-                // CA.
+                // Most likely a retry of a join that worked.
                 return Ok(join_result(&member.identity, true));
             }
             let reason = "this node is in another cluster. To move it: run `gwctl cluster leave` if that cluster has \
@@ -95,7 +97,12 @@ impl Formation for Runner {
 }
 
 fn join_result(identity: &NodeIdentity, was_member: bool) -> JoinResult {
-    JoinResult { cluster_id: identity.cluster_id.clone(), node_id: identity.node_id, was_member }
+    JoinResult {
+        cluster_id: identity.cluster_id.clone(),
+        node_id: identity.node_id,
+        was_member,
+        restarts: false,
+    }
 }
 
 fn unavailable(error: anyhow::Error) -> Error {

@@ -17,11 +17,12 @@ use crate::{
 };
 
 /// The marker, with the id of the removed member.
-const MARKER_FILE: &str = "removed.json";
+pub(super) const MARKER_FILE: &str = "removed.json";
 /// The name prefix of directories with old data.
 const OLD_DIR_PREFIX: &str = "removed-";
 /// Entries of the data directory that stay, at least in part.
-const PRESERVED_ENTRIES: [&str; 4] = [MARKER_FILE, "lock", traffic::FOLDER, "lost+found"];
+const PRESERVED_ENTRIES: [&str; 5] =
+    [MARKER_FILE, super::restored::MOVE_FILE, "lock", traffic::FOLDER, "lost+found"];
 /// How often a node checks whether it was removed.
 const INTERVAL: Duration = Duration::from_millis(200);
 /// The time between two requests about an eviction, and the time limit for each.

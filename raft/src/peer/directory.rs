@@ -374,6 +374,7 @@ mod tests {
             ca_key: Secret(String::new()),
             pepper: Secret(String::new()),
             pepper_number: 0,
+            restored_revision: 0,
         };
         let cluster = Cluster {
             founding: Some(founding),

@@ -121,12 +121,14 @@ impl RestoreSource {
         let membership = Membership::new(vec![BTreeSet::from([me])], peer);
         let membership = membership.map_err(|error| Error::Fatal(error.to_string()))?;
         state.membership = StoredMembership::new(state.applied, membership);
-        state.config.revision = Revision(state.config.revision.0 + EPOCH_STRIDE);
+        let restored_revision = state.config.revision.0;
+        state.config.revision = Revision(restored_revision + EPOCH_STRIDE);
         // End all sessions, because the backup may predate logouts.
         rotation::end_sessions(&mut state.config);
         let cluster = Arc::make_mut(&mut state.cluster);
         if let Some(founding) = &mut cluster.founding {
             founding.epoch += 1;
+            founding.restored_revision = restored_revision;
         }
         cluster.nodes = BTreeMap::from([(NodeId(me), node)]);
         cluster.leaving.clear();

@@ -66,6 +66,7 @@ fn form(index: u64) -> Entry {
         ca_key: Secret(String::new()),
         pepper: Secret("ab".repeat(32)),
         pepper_number: 0,
+        restored_revision: 0,
     };
     let admin_token =
         AdminToken { digest: "d".into(), role: Role::Admin, label: "first".into(), expires_at_ms: None };

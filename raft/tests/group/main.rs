@@ -234,6 +234,7 @@ async fn form(founder: &Running) {
             ca_key: Secret(String::new()),
             pepper: Secret("ab".repeat(32)),
             pepper_number: 0,
+            restored_revision: 0,
         },
         node_id: NodeId(1),
         node: node(founder.address, &founder.key),

@@ -53,6 +53,7 @@ mod plans;
 mod publish;
 mod quotas;
 mod rate_limits;
+mod recovery;
 mod releases;
 mod requests;
 mod reservations;

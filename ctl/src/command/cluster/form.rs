@@ -133,14 +133,21 @@ impl Join {
                 let Ok(status) = client.call(&GetCluster {}).await else {
                     continue;
                 };
+                let id = status.node_id.filter(|_| joined.restarts).unwrap_or(joined.node_id);
+                let must_restart = joined.restarts && id == joined.node_id;
                 if status.quorum
-                    && status.members.iter().any(|m| m.id == joined.node_id && m.role != "learner")
+                    && !must_restart
+                    && status.members.iter().any(|m| m.id == id && m.role != "learner")
                 {
-                    return status;
+                    return (status, id);
                 }
             }
         };
-        let status = tokio::time::timeout(self.within, wait).await.map_err(|_| {
+        let (status, id) = tokio::time::timeout(self.within, wait).await.map_err(|_| {
+            if joined.restarts {
+                return Failure::unknown("the node has not come back in the restored cluster yet")
+                    .hint("start the node if it has exited, and read its log");
+            }
             Failure::unknown("the node has joined, but has not caught up yet").hint(
                 "this continues in the background: `gwctl cluster status` shows the node as a learner until then",
             )
@@ -149,10 +156,10 @@ impl Join {
         members::update_contexts(&client, &status).await;
         output::print(global.output, &status, |status| {
             let result = match joined.was_member {
-                true => "was already a member. To join a restored cluster, it needs an empty data directory",
+                true => "was already a member",
                 false => "joined",
             };
-            let name = NodeNames::from(status).name(joined.node_id);
+            let name = NodeNames::from(status).name(id);
             format!("Node {name} {result}.\n{}\n", status::summary(status))
         })
     }

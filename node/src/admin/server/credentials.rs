@@ -106,6 +106,7 @@ mod tests {
             ca_key: Secret(String::new()),
             pepper: tokens::secret(),
             pepper_number: 0,
+            restored_revision: 0,
         };
         let token = Admin::generate();
         let admin_tokens = [(token.id.clone(), token.stored(Role::Viewer, "ana".into(), Some(9_000)))].into();

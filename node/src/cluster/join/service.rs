@@ -137,6 +137,9 @@ impl<G: Group> JoinService<G> {
         let cluster = self.cluster.borrow().clone();
         let digest = tokens::sha256_hex(request.token_secret.as_bytes());
         check_token(&cluster, &request.token_id, &digest, &public_key)?;
+        if request.dry_run {
+            return Ok(self.describe(&cluster));
+        }
         let replaced = find_address_owner(&cluster, &request.advertise, &public_key);
         if let Some(id) = replaced.filter(|_| !self.is_derived_from_secret(&request.token_id)) {
             let (name, address) = (cluster.name_of(id), &request.advertise);
@@ -199,13 +202,11 @@ impl<G: Group> JoinService<G> {
         tracing::info!(node = %id, name = node.name, address = node.address, "a node was admitted");
         Ok(JoinReply {
             node_id: id.0,
-            cluster_id: self.identity.cluster_id.clone(),
-            epoch: self.identity.epoch,
             certificate_pem: sign(id)?,
             ca_pem: authority.certificate_pem.clone(),
             addresses: cluster.nodes.values().map(|node| node.address.clone()).collect(),
             members: self.group.members(),
-            secret_proof: String::new(),
+            ..self.describe(&cluster)
         })
     }
 
@@ -219,6 +220,16 @@ impl<G: Group> JoinService<G> {
         self.group.propose(ClusterChange::Evict { node_id }, "join").await.map_err(refusal)?;
         tracing::warn!(node = %node_id, "removed a stopped member, because the cluster is full");
         Ok(())
+    }
+
+    /// Returns the part of a reply that is the same for all nodes.
+    fn describe(&self, cluster: &Cluster) -> JoinReply {
+        JoinReply {
+            cluster_id: self.identity.cluster_id.clone(),
+            epoch: self.identity.epoch,
+            restored_revision: cluster.founding.as_ref().map_or(0, |founding| founding.restored_revision),
+            ..JoinReply::default()
+        }
     }
 
     /// True if this join token is derived from the join secret.

@@ -52,6 +52,7 @@ impl Group {
                 ca_key: Secret(String::new()),
                 pepper: Secret("ab".repeat(32)),
                 pepper_number: 0,
+                restored_revision: 0,
             },
             node_id: id,
             node: self.new_entry(&address),

@@ -102,6 +102,7 @@ fn check_session(bytes: &[u8], at: usize, to: u8) {
         ca_key: Secret(String::new()),
         pepper: tokens::secret(),
         pepper_number: 0,
+        restored_revision: 0,
     };
     let mut cluster = Cluster { founding: Some(founding), ..Cluster::default() };
     let token = tokens::Admin::generate();

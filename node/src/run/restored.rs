@@ -1,0 +1,93 @@
+//! Moves a running member to the cluster that was restored from its own (docs/adr/0143).
+//!
+//! The node stores the join token and restarts itself. At that start, it sets its data aside, and joins.
+
+use std::{path::Path, time::Duration};
+
+use model::{Code, cluster::Secret};
+use serde::{Deserialize, Serialize};
+
+use super::{Runner, rejoin};
+use crate::{
+    cluster::{
+        join::{self, Invitation},
+        member::Member,
+    },
+    identity::{self, Error},
+};
+
+/// The file with the [`Move`], until the node has joined.
+pub(super) const MOVE_FILE: &str = "move.json";
+/// The backoff between two attempts to join.
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
+
+/// The arguments with which the node joins after its restart.
+#[derive(Serialize, Deserialize)]
+struct Move {
+    address: String,
+    token: Secret<String>,
+    advertise: String,
+}
+
+/// True if the node has a restored cluster to join, whatever its setting `bootstrap` says.
+pub(super) fn is_moving(data: &Path) -> bool {
+    data.join(MOVE_FILE).exists()
+}
+
+impl Runner {
+    /// Shuts the node down and returns `true` if `address` belongs to a later epoch of its cluster.
+    ///
+    /// # Errors
+    /// Fails without changing anything if the restored cluster lacks changes that this node has.
+    pub(super) async fn start_move(
+        &self,
+        member: &Member,
+        address: &str,
+        token: &str,
+        advertise: Option<String>,
+    ) -> Result<bool, Error> {
+        let (own, data) = (&member.identity, &self.node.settings.data);
+        let listed =
+            member.consensus.cluster().borrow().nodes.get(&own.node_id).map(|node| node.address.clone());
+        let Some(advertise) = advertise.or(listed) else { return Ok(false) };
+        let other = match join::dry_run(address, token, &self.node.info(advertise.clone()), own).await {
+            Ok(other) if other.cluster_id == own.cluster_id && other.epoch > own.epoch => other,
+            Err(error) if !member.consensus.status().quorum => return Err(error),
+            // For example a repeated join, whose token has expired.
+            _ => return Ok(false),
+        };
+        let revision = member.consensus.config().borrow().revision;
+        if other.epoch - own.epoch > 1 || revision.0 > other.restored_revision {
+            let reason = format!(
+                "the restored cluster may lack changes of this node: epoch {} was restored from revision {}, and this \
+                 node has revision {revision} of epoch {}. Save them with `gwctl history` and `gwctl export` on this \
+                 node. Then stop the node, move {} away, start it and join again",
+                other.epoch,
+                other.restored_revision,
+                own.epoch,
+                data.display()
+            );
+            return Err(Error::refused(Code::Conflict, reason));
+        }
+        let pending = Move { address: address.to_owned(), token: Secret(token.to_owned()), advertise };
+        identity::write_file(&data.join(MOVE_FILE), &pending)?;
+        identity::write_file(&data.join(rejoin::MARKER_FILE), &own.node_id)?;
+        self.failed.send_replace(Some("this node restarts, and joins the restored cluster".to_owned()));
+        Ok(true)
+    }
+
+    /// Joins the restored cluster. If the token has expired, an admin can join with another one.
+    pub(super) async fn finish_move(&self) -> Result<(), Error> {
+        let file = self.node.settings.data.join(MOVE_FILE);
+        let Some(Move { address, token, advertise }) = identity::read_file(&file)? else { return Ok(()) };
+        while self.node.member.get().is_none() {
+            if let Err(error) =
+                self.accept(&address, &Invitation::Token(&token.0), Some(advertise.clone())).await
+            {
+                tracing::warn!(%error, address, "the restored cluster is not joined yet");
+                tokio::time::sleep(RETRY_BACKOFF).await;
+            }
+        }
+        identity::remove_file(&file)
+    }
+}
