@@ -68,6 +68,8 @@ pub(crate) struct Counters {
     /// Until then, all members count as reachable, because their datagrams may not be readable yet.
     early_until: Instant,
     members: BTreeSet<NodeId>,
+    /// The members that have stopped and are silent. They get no counters.
+    stopped: Vec<NodeId>,
     roles: Box<dyn Fn() -> Roles + Send + Sync>,
     /// The replies to the queries of each member, until the next poll.
     replies: BTreeMap<NodeId, Vec<Reply>>,
@@ -119,6 +121,7 @@ impl Counters {
             began_at: now,
             early_until: now + PEER_TIMEOUT,
             members: BTreeSet::new(),
+            stopped: Vec::new(),
             roles: Box::new(Roles::default),
             replies: BTreeMap::new(),
             poll_at: None,
@@ -151,6 +154,11 @@ impl Counters {
     /// Sets the source of the members' roles, on which the share of the limits depends.
     pub(crate) fn follow_roles(&mut self, roles: impl Fn() -> Roles + Send + Sync + 'static) {
         self.roles = Box::new(roles);
+    }
+
+    /// Returns the current roles of the members.
+    pub(crate) fn roles(&self) -> Roles {
+        (self.roles)()
     }
 
     /// Makes the next [`Self::send_due`] poll the pushers, because a worker has something urgent to
@@ -315,7 +323,8 @@ impl Counters {
                 self.send(&[to], now, &wire::encode_queries(batch), batch.len(), send);
             }
         }
-        let others: Vec<NodeId> = members.keys().copied().filter(|node| *node != self.view.me()).collect();
+        let is_receiver = |node: &NodeId| *node != self.view.me() && !self.stopped.contains(node);
+        let others: Vec<NodeId> = members.keys().copied().filter(is_receiver).collect();
         let records = records.chunks(wire::RECORDS_MAX).map(|batch| (wire::encode(batch), batch.len()));
         let gauges = gauges.chunks(wire::GAUGES_MAX).map(|batch| (wire::encode_gauges(batch), batch.len()));
         records.chain(gauges).for_each(|(body, records)| self.send(&others, now, &body, records, send));
@@ -346,7 +355,9 @@ impl Counters {
         let is_heard = |peer: &Peer| now.saturating_duration_since(peer.heard_at) < peer.timeout;
         let is_early = now < self.early_until;
         let is_reached = |node| is_early || self.peers.get(&node).is_some_and(is_heard);
-        let (nodes, part) = (self.roles)().share(self.view.me(), &self.members, is_reached);
+        let roles = self.roles();
+        let (nodes, part) = roles.share(self.view.me(), &self.members, is_reached);
+        self.stopped = roles.stopped.into_iter().filter(|node| !is_reached(*node)).collect();
         self.rates.limiter().set_nodes(nodes, part);
         let me = self.view.me();
         let reached = self.members.iter().filter(|node| **node != me && is_reached(**node));

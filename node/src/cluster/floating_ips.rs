@@ -4,7 +4,7 @@
 use std::{net::IpAddr, time::Instant};
 
 use base::clock::millis;
-use floating::{Machine, Malformed, Report, Trouble};
+use floating::{Machine, Malformed, Obstacle, Report, Trouble};
 use model::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -54,6 +54,13 @@ impl FloatingIps {
         {
             machine.report().encode(heartbeat);
         }
+    }
+
+    /// True if the config has floating IPs, unless this node can never hold one.
+    pub(crate) fn may_hold(&self) -> bool {
+        let machine = self.machine.lock();
+        let mut entries = machine.iter().flat_map(|machine| machine.report().entries.values());
+        entries.any(|entry| entry.obstacle != Some(Obstacle::NoAnnouncer))
     }
 
     /// Returns the addresses that a member holds, as far as this node hears it.

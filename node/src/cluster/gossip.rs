@@ -1,6 +1,6 @@
 //! Gossip: tracks which members are alive, and some slowly changing facts about each.
 //!
-//! Each node sends heartbeats to every other member, and chitchat carries the facts (ADR 0101). All
+//! Heartbeats show who is alive (ADR 0141), and chitchat carries the facts (ADR 0101). All
 //! datagrams are encrypted. Members don't trust each other here: see ADR 0030.
 
 #[doc(hidden)]
@@ -13,6 +13,7 @@ mod directory;
 mod facts;
 #[doc(hidden)]
 pub mod forge;
+mod heartbeats;
 #[doc(hidden)]
 pub mod open;
 mod reader;
@@ -55,7 +56,7 @@ use crate::{
 pub(crate) struct PeerFacts {
     pub(crate) node_id: NodeId,
     pub(crate) health: Health,
-    /// When its last message arrived. `None` if there was none.
+    /// When its last message arrived, or a hub last vouched for it. `None` if there was no message.
     pub(crate) last_contact: Option<Instant>,
     /// The facts that it announced last. `None` if it has not announced any.
     pub(crate) facts: Option<Facts>,

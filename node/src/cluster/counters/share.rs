@@ -9,9 +9,9 @@ use raft::Consensus;
 #[derive(Debug, Default)]
 pub(crate) struct Roles {
     /// The members with a vote. Empty while this node does not know them.
-    voters: Vec<NodeId>,
+    pub(crate) voters: Vec<NodeId>,
     /// The members that have shut down gracefully.
-    stopped: Vec<NodeId>,
+    pub(crate) stopped: Vec<NodeId>,
 }
 
 impl Roles {
@@ -20,6 +20,16 @@ impl Roles {
         let cluster = consensus.cluster().borrow().clone();
         let stopped = cluster.nodes.keys().copied().filter(|id| cluster.is_stopped(*id)).collect();
         Self { voters: consensus.status().voters, stopped }
+    }
+
+    /// True if the member votes. While the voters are unknown, all members count as voters.
+    pub(crate) fn votes(&self, id: NodeId) -> bool {
+        self.voters.is_empty() || self.voters.contains(&id)
+    }
+
+    /// True if the member has shut down gracefully, and has not announced a start since.
+    pub(crate) fn is_stopped(&self, id: NodeId) -> bool {
+        self.stopped.contains(&id)
     }
 
     /// Returns how many nodes share the limits, and the fraction of the limits that they may admit
@@ -39,10 +49,10 @@ impl Roles {
         let (mut reached, mut all, mut reached_voters, mut voters) = (0_u32, 0_u32, 0_u32, 0_u32);
         for id in members.iter().copied().filter(|id| *id != me).chain([me]) {
             let is_reached = id == me || is_reached(id);
-            if !is_reached && self.stopped.contains(&id) {
+            if !is_reached && self.is_stopped(id) {
                 continue;
             }
-            let votes = self.voters.is_empty() || self.voters.contains(&id);
+            let votes = self.votes(id);
             all += 1;
             reached += u32::from(is_reached);
             voters += u32::from(votes);

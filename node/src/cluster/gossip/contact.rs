@@ -42,8 +42,12 @@ impl Health {
 /// The valid datagrams of one boot of a member.
 pub(super) struct Contact {
     pub(super) boot: Boot,
-    /// When the last one arrived.
+    /// When the last one arrived, or a hub last vouched for the member.
     pub(super) at: Instant,
+    /// When the last one arrived.
+    pub(super) direct_at: Instant,
+    /// True if the last heartbeat said that the member runs health checks.
+    pub(super) runs_checks: bool,
     /// Its source address, which is the fallback while the member's name does not resolve.
     pub(super) from: SocketAddr,
     /// The longest gap in the current period, and in the previous one.
@@ -54,7 +58,7 @@ pub(super) struct Contact {
 impl Contact {
     pub(super) fn new(boot: Boot, from: SocketAddr, now: Instant) -> Self {
         let longest_gaps = [Duration::ZERO; 2];
-        Self { boot, at: now, from, longest_gaps, period_began_at: now }
+        Self { boot, at: now, direct_at: now, runs_checks: false, from, longest_gaps, period_began_at: now }
     }
 
     /// Records a valid datagram.
@@ -62,6 +66,12 @@ impl Contact {
         if boot != self.boot {
             *self = Self::new(boot, from, now);
         }
+        (self.direct_at, self.from) = (now, from);
+        self.hear(now);
+    }
+
+    /// Records a sign of life: a datagram of the member, or of a hub that vouches for it.
+    pub(super) fn hear(&mut self, now: Instant) {
         if now.saturating_duration_since(self.period_began_at) >= PERIOD {
             (self.longest_gaps, self.period_began_at) = ([Duration::ZERO, self.longest_gaps[0]], now);
         }
@@ -70,7 +80,7 @@ impl Contact {
         if gap < PEER_TIMEOUT_MAX {
             self.longest_gaps[0] = self.longest_gaps[0].max(gap);
         }
-        (self.at, self.from) = (now, from);
+        self.at = now;
     }
 
     /// Returns how long the member may be silent before it counts as unreachable.

@@ -12,6 +12,7 @@ use super::{
     confirm::{Ask, Confirmations},
     contact::{Contact, HEARTBEAT_INTERVAL},
     content::Content,
+    heartbeats::{Heartbeat, Heartbeats},
     open::Opener,
     removed::RemovedSenderLog,
     seal::{Drop, Head, Kind},
@@ -21,9 +22,6 @@ use crate::cluster::{counters::Counters, floating_ips::FloatingIps, health_gossi
 
 /// The capacity of chitchat's message queue. Excess messages are dropped, which gossip tolerates.
 const MESSAGES_MAX: usize = 256;
-/// A heartbeat is one byte of flags, and then the report about floating IPs.
-/// This flag is set if the sender runs health checks.
-const RUNS_CHECKS: u8 = 1;
 /// The maximum number of datagrams that are read in a row before counters and health checks are
 /// sent.
 const READ_BATCH_MAX: usize = 64;
@@ -37,6 +35,7 @@ pub(super) struct Reader {
     removed_senders: RemovedSenderLog,
     content: Content,
     messages: mpsc::Sender<(NodeId, ChitchatMessage)>,
+    heartbeats: Heartbeats,
     heartbeats_due_at: Instant,
     heartbeat_outlet: DatagramSender,
     outlet: DatagramSender,
@@ -67,6 +66,7 @@ impl Reader {
             removed_senders,
             content: Content::new(cluster_id, (port.node, port.boot.boot.started_ms)),
             messages,
+            heartbeats: Heartbeats::new(port.node, Instant::now()),
             heartbeats_due_at: Instant::now(),
             heartbeat_outlet: DatagramSender::new(Kind::Heartbeat, port),
             counters,
@@ -142,17 +142,16 @@ impl Reader {
             opened => opened?,
         };
         let (sender, started_ms) = (opened.from, opened.boot.started_ms);
+        let mut heartbeat = None;
         match opened.kind {
             Kind::Counters => {
                 self.counters.receive(sender, started_ms, opened.body, now).map_err(|_| Drop::Message)?
             }
             Kind::Health => self.health.receive(sender, opened.body, now).map_err(|_| Drop::Message)?,
             Kind::Heartbeat => {
-                let (flags, report) = opened.body.split_first().ok_or(Drop::Message)?;
+                let (decoded, report) = Heartbeat::decode(opened.body).ok_or(Drop::Message)?;
                 self.floating.receive(sender, report).map_err(|_| Drop::Message)?;
-                if flags & RUNS_CHECKS != 0 {
-                    self.health.hear(sender, now);
-                }
+                heartbeat = Some(decoded);
             }
             Kind::Gossip => {
                 let message =
@@ -163,9 +162,21 @@ impl Reader {
         let mut contacts = self.port.contacts.lock();
         let contact = contacts.entry(sender).or_insert_with(|| Contact::new(opened.boot, from, now));
         contact.record(opened.boot, from, now);
-        let timeout = contact.timeout();
+        contact.runs_checks = heartbeat.as_ref().map_or(contact.runs_checks, Heartbeat::runs_checks);
+        let mut heard =
+            vec![(sender, started_ms, contact.timeout(), heartbeat.is_some() && contact.runs_checks)];
+        if let Some(heartbeat) = &heartbeat {
+            self.heartbeats.receive(sender, heartbeat, &mut contacts, now, |node, contact| {
+                heard.push((node, contact.boot.started_ms, contact.timeout(), contact.runs_checks));
+            });
+        }
         drop(contacts);
-        self.counters.hear(sender, started_ms, timeout, now);
+        for (node, boot_ms, timeout, runs_checks) in heard {
+            self.counters.hear(node, boot_ms, timeout, now);
+            if runs_checks {
+                self.health.hear(node, now);
+            }
+        }
         Ok(())
     }
 
@@ -184,11 +195,13 @@ impl Reader {
     }
 
     fn send_heartbeats(&mut self, members: &Members, now: Instant) {
-        let mut heartbeat = vec![if self.health.checks().is_running() { RUNS_CHECKS } else { 0 }];
+        self.heartbeats.roles = self.counters.roles();
+        self.heartbeats.set_runs_checks(self.health.checks().is_running(), now);
+        let (nodes, may_hold_ips) = (members.addresses.keys().copied(), self.floating.may_hold());
+        let (mut heartbeat, receivers) =
+            self.heartbeats.prepare(nodes, &self.port.contacts.lock(), may_hold_ips, now);
         self.floating.write_report(&mut heartbeat);
-        let others: Vec<_> =
-            members.addresses.keys().copied().filter(|node| *node != self.port.node).collect();
-        self.heartbeat_outlet.try_send(members, &heartbeat, &others);
+        self.heartbeat_outlet.try_send(members, &heartbeat, &receivers);
         self.heartbeats_due_at = now + HEARTBEAT_INTERVAL;
     }
 }

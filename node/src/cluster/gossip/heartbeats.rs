@@ -1,0 +1,182 @@
+//! Decides who gets this node's heartbeats, and which members count as heard (ADR 0141).
+//!
+//! A *hub* sends heartbeats to all members, and vouches in them for the members that it hears. Voters
+//! are hubs. Any other node sends heartbeats to the hubs, and to one follower in rotation.
+//!
+//! | bytes | content of a heartbeat |
+//! |---|---|
+//! | 1 | flags |
+//! | 1 | only from a hub: the number of listed members |
+//! | 8 each | their ids, big-endian |
+//! | the rest | the report about floating IPs |
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    time::{Duration, Instant},
+};
+
+use model::NodeId;
+
+use super::contact::{Contact, HEARTBEAT_INTERVAL, Health};
+use crate::cluster::counters::{PEER_TIMEOUT, PEER_TIMEOUT_MAX, Roles};
+
+/// Flag: the sender runs health checks.
+const RUNS_CHECKS: u8 = 1;
+/// Flag: the sender is a hub.
+const IS_HUB: u8 = 2;
+/// Flag: the list has the members that the hub hears, and not the missing ones. A hub sends the
+/// shorter list.
+const LISTS_HEARD: u8 = 4;
+/// A follower becomes a hub if no hub has vouched for it for this long. Its next heartbeat then
+/// arrives before [`PEER_TIMEOUT`] has passed.
+const UNVOUCHED_MAX: Duration = Duration::from_millis(600);
+/// Hubs can't vouch for a follower that was not heard directly for this many rotations.
+const ROTATIONS_MISSED_MAX: u32 = 4;
+
+/// A received heartbeat.
+pub(super) struct Heartbeat {
+    flags: u8,
+    listed: Vec<NodeId>,
+}
+
+impl Heartbeat {
+    /// Returns the heartbeat and the report about floating IPs, or `None` if the body is too short.
+    pub(super) fn decode(mut body: &[u8]) -> Option<(Self, &[u8])> {
+        let flags = *body.split_off_first()?;
+        let count = if flags & IS_HUB == 0 { 0 } else { *body.split_off_first()? };
+        let (ids, report) = body.split_at_checked(8 * usize::from(count))?;
+        let listed = ids.as_chunks::<8>().0.iter().map(|id| NodeId(u64::from_be_bytes(*id))).collect();
+        Some((Self { flags, listed }, report))
+    }
+
+    pub(super) fn runs_checks(&self) -> bool {
+        self.flags & RUNS_CHECKS != 0
+    }
+
+    fn vouches_for(&self, node: NodeId) -> bool {
+        self.listed.contains(&node) == (self.flags & LISTS_HEARD != 0)
+    }
+}
+
+/// The state that decides about this node's heartbeats.
+pub(super) struct Heartbeats {
+    me: NodeId,
+    pub(super) roles: Roles,
+    /// The other members that have no vote and have not stopped, ordered by id.
+    followers: Vec<NodeId>,
+    /// Counts the heartbeats, to choose the next follower.
+    turn: usize,
+    /// When each member last needed heartbeats: it is a hub, or a hub hears it and this node does not.
+    needed_at: BTreeMap<NodeId, Instant>,
+    /// When a voter, or a hub with a lower id, last vouched for this node.
+    vouched_at: Option<Instant>,
+    runs_checks: bool,
+    /// When this node started, or `runs_checks` changed. All members must learn of both.
+    changed_at: Instant,
+}
+
+impl Heartbeats {
+    pub(super) fn new(me: NodeId, now: Instant) -> Self {
+        Self {
+            me,
+            roles: Roles::default(),
+            followers: Vec::new(),
+            turn: 0,
+            needed_at: BTreeMap::new(),
+            vouched_at: None,
+            runs_checks: false,
+            changed_at: now,
+        }
+    }
+
+    /// Records whether this node runs health checks.
+    pub(super) fn set_runs_checks(&mut self, runs_checks: bool, now: Instant) {
+        if std::mem::replace(&mut self.runs_checks, runs_checks) != runs_checks {
+            self.changed_at = now;
+        }
+    }
+
+    /// Returns the next heartbeat without the report about floating IPs, and its receivers.
+    pub(super) fn prepare(
+        &mut self,
+        members: impl Iterator<Item = NodeId>,
+        contacts: &HashMap<NodeId, Contact>,
+        may_hold_ips: bool,
+        now: Instant,
+    ) -> (Vec<u8>, Vec<NodeId>) {
+        let (me, roles) = (self.me, &self.roles);
+        // After a restart without a quorum, running members are still listed as stopped.
+        let is_new = now < self.changed_at + PEER_TIMEOUT_MAX || roles.is_stopped(me);
+        let is_healthy =
+            |node: &NodeId| contacts.get(node).is_some_and(|it| it.health(now) == Health::Healthy);
+        let mut receivers: Vec<NodeId> = members
+            .filter(|node| *node != me && (is_new || !roles.is_stopped(*node) || is_healthy(node)))
+            .collect();
+        self.followers = receivers
+            .iter()
+            .copied()
+            .filter(|node| !roles.votes(*node) && !roles.is_stopped(*node))
+            .collect();
+        self.needed_at.retain(|_, at| now < *at + PEER_TIMEOUT);
+        let flags = if self.runs_checks { RUNS_CHECKS } else { 0 };
+        let is_vouched_for = self.vouched_at.is_some_and(|at| now < at + UNVOUCHED_MAX);
+        if roles.votes(me) || may_hold_ips || is_new || !is_vouched_for {
+            return (encode_as_hub(flags, &receivers, contacts, now), receivers);
+        }
+        self.turn = self.turn.wrapping_add(1);
+        let next = self.followers.get(self.turn % self.followers.len().max(1));
+        receivers
+            .retain(|node| roles.votes(*node) || self.needed_at.contains_key(node) || Some(node) == next);
+        (vec![flags], receivers)
+    }
+
+    /// Handles a heartbeat, and calls `hear` for each follower that counts as heard because of it.
+    pub(super) fn receive(
+        &mut self,
+        from: NodeId,
+        heartbeat: &Heartbeat,
+        contacts: &mut HashMap<NodeId, Contact>,
+        now: Instant,
+        mut hear: impl FnMut(NodeId, &Contact),
+    ) {
+        if heartbeat.flags & IS_HUB == 0 || self.roles.votes(self.me) {
+            return;
+        }
+        self.needed_at.insert(from, now);
+        if heartbeat.vouches_for(self.me) && (self.roles.votes(from) || from < self.me) {
+            self.vouched_at = Some(now);
+        }
+        let rotation = HEARTBEAT_INTERVAL * u32::try_from(self.followers.len()).unwrap_or(u32::MAX);
+        let silence_max = PEER_TIMEOUT + rotation * ROTATIONS_MISSED_MAX;
+        for node in
+            self.followers.iter().copied().filter(|node| *node != from && heartbeat.vouches_for(*node))
+        {
+            if let Some(contact) = contacts.get_mut(&node).filter(|it| now < it.direct_at + silence_max) {
+                contact.hear(now);
+                hear(node, contact);
+            } else {
+                self.needed_at.insert(node, now);
+            }
+        }
+    }
+}
+
+/// Encodes the heartbeat of a hub. Only direct contacts count, or two hubs would keep a dead member alive.
+fn encode_as_hub(
+    flags: u8,
+    members: &[NodeId],
+    contacts: &HashMap<NodeId, Contact>,
+    now: Instant,
+) -> Vec<u8> {
+    let is_heard = |node: &NodeId| contacts.get(node).is_some_and(|it| now < it.direct_at + it.timeout());
+    let (heard, missing): (Vec<NodeId>, Vec<NodeId>) = members.iter().copied().partition(is_heard);
+    let (list_flag, listed) = if heard.len() < missing.len() { (LISTS_HEARD, heard) } else { (0, missing) };
+    let count = u8::try_from(listed.len()).unwrap_or(u8::MAX);
+    let mut body = vec![flags | IS_HUB | list_flag, count];
+    body.extend(listed.iter().take(count.into()).flat_map(|node| node.0.to_be_bytes()));
+    body
+}
+
+#[cfg(test)]
+#[path = "heartbeats_tests.rs"]
+mod tests;
