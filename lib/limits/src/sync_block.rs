@@ -3,9 +3,12 @@
 
 use std::{
     cmp::Ordering,
-    sync::atomic::{
-        AtomicU32, AtomicU64,
-        Ordering::{Acquire, Relaxed, Release},
+    sync::{
+        OnceLock,
+        atomic::{
+            AtomicU32, AtomicU64,
+            Ordering::{Acquire, Relaxed, Release},
+        },
     },
 };
 
@@ -25,6 +28,8 @@ use crate::{
 const AGE_US_MAX: u64 = 60_000_000;
 /// The highest rate that is accepted from a peer, in requests per second.
 const RATE_MAX: f32 = 1e9;
+/// The number of peers whose reports are allocated together.
+const SEGMENT_PEERS: usize = 16;
 /// Flag: the count of a calendar period is replicated.
 const REPLICATED: u32 = !Record::REFUNDS_MAX;
 
@@ -94,7 +99,9 @@ pub(crate) struct StoredReport {
 pub(crate) struct SyncBlocks {
     peers: usize,
     local: Box<[LocalState]>,
-    reports: Box<[StoredReport]>,
+    /// Each segment has the reports of [`SEGMENT_PEERS`] peers for all blocks. Segments are allocated
+    /// in order and on demand, so a small cluster does not pay for the maximum number of peers.
+    segments: Box<[OnceLock<Box<[StoredReport]>>]>,
     free: ArrayQueue<u32>,
 }
 
@@ -106,8 +113,8 @@ impl SyncBlocks {
             let _ = free.push(number);
         });
         let local = (0..=keys).map(|_| LocalState::default()).collect();
-        let reports = (0..(keys + 1) * peers).map(|_| StoredReport::default()).collect();
-        Self { peers, local, reports, free }
+        let segments = (0..peers.div_ceil(SEGMENT_PEERS)).map(|_| OnceLock::new()).collect();
+        Self { peers, local, segments, free }
     }
 
     /// Takes a free block. Returns `None` if all are in use.
@@ -135,7 +142,7 @@ impl SyncBlocks {
         local.set_rates(0.0, 0.0);
         local.doublings.store(0, Relaxed);
         local.pushed_refunds.store(0, Relaxed);
-        self.reports(block).iter().for_each(StoredReport::clear);
+        self.reports(block).for_each(StoredReport::clear);
         // The queue has room for all blocks.
         let _ = self.free.push(block);
     }
@@ -150,15 +157,32 @@ impl SyncBlocks {
         if self.local(block).key.load(Relaxed) == key { block } else { 0 }
     }
 
-    /// Returns the reports about a key, indexed by peer number. Block 0 has none.
-    pub(crate) fn reports(&self, block: u32) -> &[StoredReport] {
-        let first = block as usize * self.peers;
-        if block == 0 { &[] } else { &self.reports[first..first + self.peers] }
+    /// Returns the allocated reports about a key, in the order of the peer numbers. Block 0 has none.
+    pub(crate) fn reports(&self, block: u32) -> impl Iterator<Item = &StoredReport> + Clone {
+        let first = block as usize * SEGMENT_PEERS;
+        let segments = if block == 0 { &self.segments[..0] } else { &self.segments[..] };
+        segments
+            .iter()
+            .map_while(OnceLock::get)
+            .flat_map(move |segment| segment[first..first + SEGMENT_PEERS].iter())
+    }
+
+    /// Returns the report of one peer about a key, and allocates it if necessary. Block 0 has none.
+    pub(crate) fn report(&self, block: u32, peer: usize) -> Option<&StoredReport> {
+        if block == 0 || !self.has_peer(peer) {
+            return None;
+        }
+        for segment in &self.segments[..=peer / SEGMENT_PEERS] {
+            segment.get_or_init(|| {
+                (0..self.local.len() * SEGMENT_PEERS).map(|_| StoredReport::default()).collect()
+            });
+        }
+        self.segments[peer / SEGMENT_PEERS].get()?.get(block as usize * SEGMENT_PEERS + peer % SEGMENT_PEERS)
     }
 
     /// True if any peer has reported within this time.
     pub(crate) fn has_report_within(&self, block: u32, time_us: u64, now: Tick) -> bool {
-        self.reports(block).iter().any(|report| {
+        self.reports(block).any(|report| {
             let at = report.received_at.load(Relaxed);
             at != 0 && now.since_us(Tick(at)) < time_us
         })
@@ -166,7 +190,7 @@ impl SyncBlocks {
 
     /// True if everything that peers have reported about this period is replicated.
     pub(crate) fn is_replicated(&self, block: u32, period: u32) -> bool {
-        self.reports(block).iter().all(|report| report.is_replicated(period))
+        self.reports(block).all(|report| report.is_replicated(period))
     }
 
     /// Keeps the timestamps of old reports from wrapping around, and clears the rates of these
@@ -185,10 +209,8 @@ impl SyncBlocks {
 
     /// Deletes all reports of a peer.
     pub(crate) fn delete_peer(&self, peer: usize) {
-        if !self.has_peer(peer) {
-            return;
-        }
-        self.reports.iter().skip(peer).step_by(self.peers.max(1)).for_each(StoredReport::clear);
+        let Some(segment) = self.segments.get(peer / SEGMENT_PEERS).and_then(OnceLock::get) else { return };
+        segment.iter().skip(peer % SEGMENT_PEERS).step_by(SEGMENT_PEERS).for_each(StoredReport::clear);
     }
 
     /// Returns the report of each peer, converted to this window.
@@ -208,7 +230,7 @@ impl SyncBlocks {
         window: u32,
         now: Tick,
     ) -> impl Iterator<Item = (usize, share::PeerReport)> + Clone + '_ {
-        let reports = self.reports(block).iter().enumerate();
+        let reports = self.reports(block).enumerate();
         reports.filter_map(move |(number, report)| Some((number, report.for_window(window, now)?)))
     }
 }

@@ -134,9 +134,10 @@ impl Limiter {
             let (table, blocks) = (&self.counters().table, &self.counters().blocks);
             let block = blocks.owned_by(key.get(), slot.block.load(Relaxed));
             let reports = blocks.numbered_peer_reports(block, window, Tick::at(now_us));
-            let peers = reports.map(|(number, _)| {
-                let report = &blocks.reports(block)[number];
-                (number, record(report.counts(window), report.timelines.load(), report.last_at.load(Relaxed)))
+            let peers = reports.filter_map(|(number, _)| {
+                let report = blocks.report(block, number)?;
+                let last_at = report.last_at.load(Relaxed);
+                Some((number, record(report.counts(window), report.timelines.load(), last_at)))
             });
             Some(LongWindow {
                 own: record(slot.counts(window), table.timelines(index).load(), slot.last_at(rule)),
@@ -168,7 +169,7 @@ impl Limiter {
     fn peer_counts(&self, key: NonZeroU64, slot: &Slot, window: u32) -> Vec<PeerCount> {
         let blocks = &self.counters().blocks;
         let reports = blocks.reports(blocks.owned_by(key.get(), slot.block.load(Relaxed)));
-        let counts = reports.iter().enumerate().map(|(number, report)| {
+        let counts = reports.enumerate().map(|(number, report)| {
             let refunds = report.refunds();
             PeerCount { number, admitted: report.counts(window).0, refunds }
         });

@@ -246,7 +246,9 @@ impl Counters {
     /// Returns the number of a peer process in the limiter, or `None` if all numbers are in use.
     fn assign_number(&mut self, process: NodeProcess, now: Instant) -> Option<usize> {
         let (members, former) = (&self.members, self.numbers.latest(process.node));
-        let assigned = self.numbers.assign(process.node, process.at_ms, |node| members.contains(&node), now);
+        // Saved counts are restored before the members are known.
+        let is_member = |node: NodeId| members.is_empty() || members.contains(&node);
+        let assigned = self.numbers.assign(process.node, process.at_ms, is_member, now);
         let Some((number, is_reused)) = assigned else {
             tracing::warn!(node = %process.node, "too many nodes: the rate limit counters of this node are ignored");
             return None;

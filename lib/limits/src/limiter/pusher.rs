@@ -128,7 +128,7 @@ impl Pusher {
         {
             return;
         }
-        let Some(report) = counters.blocks.reports(slot.block.load(Relaxed)).get(peer) else { return };
+        let Some(report) = counters.blocks.report(slot.block.load(Relaxed), peer) else { return };
         let known_counts = report.counts(record.window);
         if !report.update(record, now) {
             return;
@@ -181,15 +181,18 @@ impl Pusher {
             slot.set_rule(rule);
             slot.advance_window(rule, now_us);
         }
-        let reports = counters.blocks.reports(counters.blocks.owned_by(key.get(), slot.block.load(Relaxed)));
+        let block = counters.blocks.owned_by(key.get(), slot.block.load(Relaxed));
         let mut base = 0_u32;
         for entry in usage {
-            match entry.peer.and_then(|peer| reports.get(peer)) {
+            match entry.peer.and_then(|peer| counters.blocks.report(block, peer)) {
                 Some(report) => report.store_replicated(period, entry.used, entry.refunds, now),
                 None => base = base.saturating_add(entry.used),
             }
         }
-        forgotten.iter().filter_map(|peer| reports.get(*peer)).for_each(StoredReport::clear);
+        forgotten
+            .iter()
+            .filter_map(|peer| counters.blocks.report(block, *peer))
+            .for_each(StoredReport::clear);
         slot.set_base(base);
         slot.clear_flag(UNSHARED);
         if let Some(rule) = slot.rule() {

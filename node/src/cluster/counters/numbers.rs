@@ -4,10 +4,12 @@
 
 use std::time::Instant;
 
-use model::{NodeId, usage::NodeProcess};
+use model::{NodeId, cluster::NODES_MAX, usage::NodeProcess};
 
 /// The maximum number of peer processes, running or exited, that the limiter tracks.
-pub(crate) const NUMBERS_MAX: usize = 64;
+pub(crate) const NUMBERS_MAX: usize = NODES_MAX + FORMER_MAX;
+/// With this many exited processes, their numbers are reused. Each number costs memory and time.
+const FORMER_MAX: usize = 48;
 
 /// Maps limiter numbers to peer processes.
 #[derive(Default)]
@@ -37,16 +39,16 @@ impl ProcessNumbers {
         if let Some(number) = self.holders.iter().position(is_same) {
             return Some((number, false));
         }
-        if self.holders.len() < NUMBERS_MAX {
-            self.holders.push(holder);
-            return Some((self.holders.len() - 1, false));
-        }
         let is_former = |one: &Holder| {
             one.node == node
                 || !is_member(one.node)
                 || self.holders.iter().any(|other| other.node == one.node && other.boot_ms > one.boot_ms)
         };
         let former = self.holders.iter().enumerate().filter(|(_, holder)| is_former(holder));
+        if self.holders.len() < NUMBERS_MAX && former.clone().count() < FORMER_MAX {
+            self.holders.push(holder);
+            return Some((self.holders.len() - 1, false));
+        }
         let (number, _) = former.min_by_key(|(_, holder)| (holder.node != node, holder.heard_at))?;
         self.holders[number] = holder;
         Some((number, true))
@@ -86,33 +88,26 @@ mod tests {
     #[test]
     fn the_ended_process_that_was_silent_for_longest_loses_its_number() {
         let (mut numbers, now) = (ProcessNumbers::default(), Instant::now());
-        let at = |s| now + Duration::from_secs(s);
-        assert_eq!(numbers.assign(NodeId(1), 10, |_| true, at(0)), Some((0, false)));
-        assert_eq!(numbers.assign(NodeId(1), 10, |_| true, at(0)), Some((0, false)));
-        assert_eq!(numbers.assign(NodeId(1), 11, |_| true, at(1)), Some((1, false)));
-        for node in 2..64 {
-            assert_eq!(
-                numbers.assign(NodeId(node), 1, |_| true, at(2)),
-                Some((usize::try_from(node).unwrap(), false))
-            );
+        let at = |s: usize| now + Duration::from_secs(s as u64);
+        for boot in 0..FORMER_MAX {
+            assert_eq!(numbers.assign(NodeId(1), boot as u64, |_| true, at(boot)), Some((boot, false)));
         }
-        assert_eq!(
-            numbers.assign(NodeId(64), 1, |_| true, at(3)),
-            Some((0, true)),
-            "the number of node 1's former process"
-        );
-        assert_eq!(numbers.assign(NodeId(65), 1, |_| true, at(3)), None);
-        assert_eq!(
-            numbers.assign(NodeId(65), 1, |node| node != NodeId(9), at(3)),
-            Some((9, true)),
-            "node 9 is no longer a member"
-        );
-        assert_eq!(
-            numbers.assign(NodeId(5), 2, |_| true, at(3)),
-            Some((5, true)),
-            "a node's own former number"
-        );
-        assert_eq!(numbers.starts(None).count(), NUMBERS_MAX);
+        assert_eq!(numbers.assign(NodeId(1), 0, |_| true, at(100)), Some((0, false)));
+        assert_eq!(numbers.assign(NodeId(2), 1, |_| true, at(100)), Some((FORMER_MAX, false)));
+        assert_eq!(numbers.assign(NodeId(1), 100, |_| true, at(100)), Some((0, true)));
+        assert_eq!(numbers.assign(NodeId(3), 1, |node| node != NodeId(1), at(100)), Some((1, true)));
+        assert_eq!(numbers.starts(None).count(), FORMER_MAX + 1);
+    }
+
+    #[test]
+    fn each_member_gets_a_number_and_keeps_it_after_a_restart_if_none_is_free() {
+        let (mut numbers, now) = (ProcessNumbers::default(), Instant::now());
+        for node in 0..NUMBERS_MAX {
+            assert_eq!(numbers.assign(NodeId(node as u64), 1, |_| true, now), Some((node, false)));
+        }
+        assert_eq!(numbers.assign(NodeId(1_000), 1, |_| true, now), None);
+        assert_eq!(numbers.assign(NodeId(1_000), 1, |node| node != NodeId(9), now), Some((9, true)));
+        assert_eq!(numbers.assign(NodeId(5), 2, |_| true, now), Some((5, true)));
         assert_eq!(numbers.find(NodeProcess { node: NodeId(5), at_ms: 2 }), Some(5));
     }
 }

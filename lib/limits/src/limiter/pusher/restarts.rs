@@ -106,8 +106,8 @@ impl Pusher {
     pub fn replace_peer(&mut self, old: usize, new: usize) {
         for entry in &self.tracked {
             let slot = self.counters().table.slot(entry.index);
-            let reports = self.counters().blocks.reports(slot.block.load(Relaxed));
-            let Some((from, to)) = reports.get(old).zip(reports.get(new)) else { continue };
+            let report = |peer| self.counters().blocks.report(slot.block.load(Relaxed), peer);
+            let Some((from, to)) = report(old).zip(report(new)) else { continue };
             match slot.rule().is_some_and(Rule::has_long_window) {
                 true => to.take_from(from),
                 false if old == new => from.clear(),
@@ -133,7 +133,7 @@ impl Pusher {
             let block = counters.blocks.owned_by(key.get(), slot.block.load(Relaxed));
             slot.clear_counts();
             counters.table.clear_log(index as usize);
-            counters.blocks.reports(block).iter().for_each(StoredReport::clear);
+            counters.blocks.reports(block).for_each(StoredReport::clear);
             if let Some(rule) = slot.rule() {
                 self.limiter.begin_epoch(index, rule, now_us);
             }
