@@ -6,11 +6,13 @@
 //!
 //! - the sender's heartbeat and the sender's facts, if their names are known and their size is
 //!   within the limit;
-//! - the versions of other members' facts that the sender has, so that chitchat sends only newer
-//!   facts.
+//! - the version of this node's facts that the sender has, so that chitchat sends only newer facts.
 //!
 //! Everything else is left out, but the message is not dropped: for some minutes, honest members
 //! also report removed nodes and earlier starts.
+//!
+//! So a message only needs to name its sender and its receiver. Digests are sent without the other
+//! members, and have the same size in any cluster.
 
 use std::{
     collections::HashMap,
@@ -27,12 +29,12 @@ pub const FACTS: [&str; 7] =
     ["phase", "version", "applied", "installed", "certificate_expires_at_ms", "ca", "policy_types"];
 /// The longest value of a fact, in bytes.
 pub(crate) const FACT_BYTES_MAX: usize = 1024;
-/// The maximum decompressed size of the facts in a message. The facts of 64 members take a quarter
-/// of it.
+/// The maximum decompressed size of the facts in a message. An honest member sends only its own
+/// facts.
 const UNPACKED_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of peer boots that chitchat may store. With about 900, its digest would
 /// overflow a datagram, and chitchat would abort the process.
-const STARTS_MAX: usize = 512;
+const STARTS_MAX: usize = 768;
 /// chitchat forgets a node after this time without a heartbeat.
 pub(super) const FORGET_AFTER: Duration = Duration::from_secs(600);
 /// The time after which chitchat has certainly forgotten a boot. It includes the time to detect the
@@ -136,11 +138,13 @@ impl Content {
     /// Rewrites the digest: the nodes that the sender knows, each with its heartbeat and fact
     /// version.
     fn rewrite_digest(&self, input: &mut Input<'_>, sender: Start, output: &mut Vec<u8>) -> Option<()> {
-        let mut nodes = Vec::new();
+        // The highest version keeps chitchat from sending the facts of third nodes.
+        let others = self.starts.keys().filter(|start| **start != sender);
+        let mut nodes: Vec<_> = others.map(|start| (*start, 0, u64::MAX)).collect();
         for _ in 0..input.read_u16()? {
             let start = input.start()?;
             let [heartbeat, _, version] = [input.read_u64()?, input.read_u64()?, input.read_u64()?];
-            if let Some(start) = start.filter(|start| *start == self.me || self.starts.contains_key(start)) {
+            if let Some(start) = start.filter(|start| *start == self.me || *start == sender) {
                 // chitchat ignores a heartbeat of 0. A node's heartbeat counts only if the node
                 // itself sends it.
                 nodes.push((start, if start == sender { heartbeat } else { 0 }, version));
@@ -215,6 +219,26 @@ impl Content {
         output.push(END);
         Some(())
     }
+}
+
+/// Removes all nodes but `kept` from the digest of an outgoing message. Returns `None` if the message
+/// has no digest.
+pub(super) fn trim_digest(message: &[u8], kept: [NodeId; 2]) -> Option<Vec<u8>> {
+    let mut input = Input(message);
+    let mut output = input.take(4).filter(|head| matches!(head[3], SYN | SYN_ACK))?.to_vec();
+    let mut entries = Vec::new();
+    for _ in 0..input.read_u16()? {
+        let (rest, start) = (input.0, input.start()?);
+        // The heartbeat and two versions.
+        input.take(3 * size_of::<u64>())?;
+        if start.is_some_and(|(node, _)| kept.contains(&node)) {
+            entries.push(&rest[..rest.len() - input.0.len()]);
+        }
+    }
+    u16::try_from(entries.len()).ok()?.serialize(&mut output);
+    output.extend(entries.concat());
+    output.extend(input.0);
+    Some(output)
 }
 
 /// True if chitchat may store this fact. Values are shown on terminals, so they must not contain

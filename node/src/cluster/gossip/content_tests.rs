@@ -4,6 +4,8 @@ use crate::cluster::gossip::forge::{self, Delta, Known};
 const ME: Start = (NodeId(1), 10);
 const TWO: Start = (NodeId(2), 20);
 const THREE: Start = (NodeId(3), 30);
+/// Node 2 in each digest from node 3: chitchat has no newer facts to send.
+const THIRD: Known = Known { start: TWO, heartbeat: 0, version: u64::MAX };
 
 fn known(start: Start, heartbeat: u64, version: u64) -> Known {
     Known { start, heartbeat, version }
@@ -35,7 +37,7 @@ fn a_member_can_only_change_its_own_facts() {
         "c",
         &[known(ME, 5, 6), known(TWO, u64::MAX, 7), known((NodeId(9), 1), 1, 1), known(THREE, 8, 9)],
     );
-    assert_rewritten(&message, &forge::syn("c", &[known(ME, 0, 6), known(TWO, 0, 7), known(THREE, 8, 9)]));
+    assert_rewritten(&message, &forge::syn("c", &[known(ME, 0, 6), THIRD, known(THREE, 8, 9)]));
 
     let own = |delta: Delta| delta.node(THREE, 0).fact("phase", "ready", 1, 0);
     let others = own(Delta::default().node(TWO, 0).fact("phase", "draining", u64::MAX, 0))
@@ -44,13 +46,13 @@ fn a_member_can_only_change_its_own_facts() {
         .max_version(u64::MAX);
     let expected = own(Delta::default()).max_version(1);
     assert_rewritten(&forge::ack(&others), &forge::ack(&expected));
-    assert_rewritten(&forge::syn_ack(&[], &others), &forge::syn_ack(&[], &expected));
+    assert_rewritten(&forge::syn_ack(&[], &others), &forge::syn_ack(&[THIRD], &expected));
 }
 
 #[test]
 fn former_starts_are_left_out() {
     let former = (THREE.0, THREE.1 - 1);
-    assert_rewritten(&forge::syn("c", &[known(former, 5, 6)]), &forge::syn("c", &[]));
+    assert_rewritten(&forge::syn("c", &[known(former, 5, 6)]), &forge::syn("c", &[THIRD]));
     let delta = Delta::default().node(former, 0).fact("phase", "ready", 1, 0);
     assert_rewritten(&forge::ack(&delta), &forge::ack(&Delta::default()));
 }
@@ -123,4 +125,19 @@ fn a_member_that_starts_too_often_takes_no_place_from_others() {
         assert_eq!(check(node, 1, now), None);
     }
     assert_eq!(check(3, each, now + FORGOTTEN_AFTER), None, "the others are forgotten");
+}
+
+#[test]
+fn an_outgoing_digest_names_only_its_sender_and_its_receiver() {
+    let all: Vec<_> = (1..=256).map(|node| known((NodeId(node), 1), 2, 3)).collect();
+    let (kept, delta) = ([NodeId(1), NodeId(2)], Delta::default().node(ME, 0).fact("phase", "ready", 1, 0));
+    assert_eq!(trim_digest(&forge::syn("c", &all), kept), Some(forge::syn("c", &all[..2])));
+    assert_eq!(trim_digest(&forge::syn_ack(&all, &delta), kept), Some(forge::syn_ack(&all[..2], &delta)));
+    assert_eq!(trim_digest(&forge::ack(&delta), kept), None);
+}
+
+#[test]
+fn the_digest_of_the_maximum_number_of_starts_leaves_room_for_facts() {
+    let longest = vec![known((NodeId(u64::MAX), 1), 2, 3); STARTS_MAX + 1];
+    assert!(forge::syn("c", &longest).len() + FACTS.len() * FACT_BYTES_MAX < 65_000);
 }

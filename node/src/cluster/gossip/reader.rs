@@ -21,7 +21,7 @@ use super::{
 use crate::cluster::{counters::Counters, floating_ips::FloatingIps, health_gossip::HealthGossip};
 
 /// The capacity of chitchat's message queue. Excess messages are dropped, which gossip tolerates.
-const MESSAGES_MAX: usize = 256;
+const MESSAGES_MAX: usize = 1024;
 /// The maximum number of datagrams that are read in a row before counters and health checks are
 /// sent.
 const READ_BATCH_MAX: usize = 64;

@@ -9,6 +9,7 @@ use std::{
     io::{self, ErrorKind},
     net::SocketAddr,
     sync::Arc,
+    time::Instant,
 };
 
 use anyhow::Context as _;
@@ -28,6 +29,7 @@ use tokio::{net::UdpSocket, sync::mpsc};
 use super::{
     address::{node_of, virtual_address},
     contact::Contact,
+    content::trim_digest,
     seal::{ADDED_BYTES, Drop, Keyring, Kind, LocalBoot, Sealer},
 };
 
@@ -123,7 +125,16 @@ struct SealedSocket {
 impl Socket for SealedSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         let Some(node) = node_of(to) else { return Ok(()) };
+        let port = &self.outlet.port;
+        let is_reachable = |contact: &Contact| contact.health(Instant::now()).is_reachable();
+        // chitchat would start rounds with a stopped member for minutes.
+        if matches!(message, ChitchatMessage::Syn { .. })
+            && !port.contacts.lock().get(&node).is_some_and(is_reachable)
+        {
+            return Ok(());
+        }
         let body = message.serialize_to_vec();
+        let body = trim_digest(&body, [port.node, node]).unwrap_or(body);
         if body.len() + ADDED_BYTES > DATAGRAM_BYTES_MAX {
             self.outlet.port.metrics.drop(Drop::Size);
             return Ok(());
