@@ -37,6 +37,12 @@ use crate::{
 /// The shortest time for which a ceiling applies. A record from a peer cannot end an epoch earlier.
 pub(crate) const EPOCH_MIN_US: u64 = 1_000;
 
+/// With more nodes than this, keys that are far below their limit are pushed less often. With fewer,
+/// a limit of 100 leaves each node more than one unpushed request anyway.
+const FEW_NODES_MAX: u32 = 12;
+/// A key is far below its limit while this fraction of the limit remains.
+const FAR_BELOW_REMAINING: f64 = 0.75;
+
 /// The capacity of a limiter.
 #[derive(Debug, Clone, Copy)]
 pub struct Settings {
@@ -441,7 +447,18 @@ impl Limiter {
         // This is the count at which both sides are equal.
         let parts = PUSH_DIVISOR * nodes;
         let threshold = (pushed + (remaining.max(0.0) + f64::from(admitted)) / parts) / (1.0 + 1.0 / parts);
-        whole(threshold.ceil().max(pushed + 1.0))
+        let unpushed_min = if self.is_far_below(rule, remaining) { 2.0 } else { 1.0 };
+        whole(threshold.ceil().max(pushed + unpushed_min))
+    }
+
+    /// True if so much of a limit remains in a large cluster that each node may keep one request
+    /// unpushed, in both windows that count. Such a key needs no resends either. Once the key is used
+    /// more, the records of the peers make this node push.
+    fn is_far_below(&self, rule: Rule, remaining: f64) -> bool {
+        let nodes = self.nodes();
+        nodes > FEW_NODES_MAX
+            && !rule.is_small()
+            && remaining >= (FAR_BELOW_REMAINING * self.limit(rule)).max(2.0 * f64::from(nodes))
     }
 
     /// Returns a number from 0 to 1 that differs in each epoch. It rounds fractions of requests up

@@ -455,8 +455,11 @@ impl Pusher {
             let resend_interval_us =
                 PUSH_INTERVAL_US.max((RESEND_INTERVAL_US << local.doublings.load(Relaxed)) / 2);
             let has_unpushed = slot.count().admitted > slot.pushed.load(Relaxed);
+            let is_far_below =
+                || self.limiter.is_far_below(rule, self.limiter.remaining_at(entry.index, rule, now_us));
             if is_important
                 && since_push_us >= if has_unpushed { PUSH_INTERVAL_US } else { resend_interval_us }
+                && (has_refund || !is_far_below())
             {
                 self.push_slot(entry.index, now_us, send);
             }

@@ -2,6 +2,7 @@
 
 mod batches;
 mod gauges;
+mod large_clusters;
 mod limiter;
 mod periods;
 mod refunds;

@@ -50,6 +50,11 @@ pub(super) fn run(bench: &Bench) {
             }
         }
     }
+    // All scenarios would take hours in a cluster of the maximum size.
+    let nodes = bench.size(256, 13);
+    let mut sum = Runs::default();
+    sum.add(&measure(Scenario::Uniform, nodes, (100, 1_000), &Net::default(), 1));
+    row(&format!("N = {nodes}: {}, 100/s", Scenario::Uniform.name()), &sum);
 }
 
 fn row(name: &str, sum: &Runs) {
