@@ -24,7 +24,11 @@ mod settings;
 mod sinks;
 mod targets;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use base::clock;
 use gateway::Registry;
@@ -85,8 +89,9 @@ impl CheckContext<'_> {
 }
 
 /// All checks of a single node.
-const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 15] = [
+const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 16] = [
     members::check,
+    members::check_crash,
     config::check,
     config::check_served_files,
     config::check_removed_features,
@@ -143,6 +148,8 @@ pub(crate) struct Doctor {
     expiries: Mutex<Expiries>,
     lag: Mutex<Lag>,
     syncs: Mutex<SyncWindow>,
+    /// When the node started after an unclean end, in milliseconds since the Unix epoch.
+    pub(crate) recovered_ms: OnceLock<u64>,
     pub(crate) webhooks: FailingWebhooks,
     /// The overdue steps that this node found when it last judged as the leader.
     pub(crate) waiting_canaries: Mutex<Vec<FoundProblem>>,
@@ -176,6 +183,7 @@ impl Doctor {
             expiries: Mutex::default(),
             lag: Mutex::default(),
             syncs: Mutex::default(),
+            recovered_ms: OnceLock::new(),
             webhooks: FailingWebhooks::default(),
             waiting_canaries: Mutex::default(),
         })

@@ -58,6 +58,7 @@ macro_rules! problems {
 problems! {
     NoQuorum "No majority of the nodes answers and can store changes.";
     NodeDown "A member has not been heard for 10 seconds.";
+    NodeCrashed "A node has started after a crash, a kill or a power failure.";
     DiskFault "The disk of a member hangs, fails, or was rolled back.";
     ConfigStuck "A node does not use the newest config, or the config uses a removed feature.";
     FileBroken "The last save of the files of `gwnode serve` has errors.";
@@ -123,7 +124,8 @@ pub struct FoundProblem {
     pub next: String,
     /// When a node found the problem first, in milliseconds since the Unix epoch.
     pub since_ms: u64,
-    /// When the routes recovered. Such a problem stays in the list for 15 minutes.
+    /// When the routes recovered, or the node started again. Such a problem stays in the list for
+    /// 15 minutes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_ms: Option<u64>,
     /// The affected routes. With `impact`, the route with the most harmed requests comes first.

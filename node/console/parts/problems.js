@@ -13,7 +13,7 @@ const NAMED_MAX = 3;
 /** The routes that fit into the filter in a link. */
 const LINKED_MAX = 100;
 /** The kinds of problems that the page Cluster explains. @type {Api.ProblemKind[]} */
-const OF_CLUSTER = ["NoQuorum", "NodeDown", "DiskFault", "ConfigStuck"];
+const OF_CLUSTER = ["NoQuorum", "NodeDown", "NodeCrashed", "DiskFault", "ConfigStuck"];
 /** The kinds whose buttons replace the next step. @type {Api.ProblemKind[]} */
 const WITH_BUTTONS = ["ErrorsUp", "TargetsOut", "CanaryFailed", "CanaryWaits"];
 
@@ -29,6 +29,7 @@ const SYMPTOMS = {
 const TITLES = {
   NoQuorum: (subject) => subject ? "The cluster has no quorum" : "A removed node is still running",
   NodeDown: (id) => `${nodeName(id)} is down`,
+  NodeCrashed: (id) => `${nodeName(id)} has crashed`,
   DiskFault: (id) => `${nodeName(id)} can't store changes`,
   ConfigStuck: (path) => path ? `${path} uses a removed feature` : "A node serves an old config",
   FileBroken: (name) => `${name} has errors`,

@@ -1,4 +1,4 @@
-//! Checks whether the members reach each other.
+//! Checks whether the members reach each other, and whether this node has crashed.
 
 use std::{sync::LazyLock, time::Duration};
 
@@ -9,7 +9,7 @@ use model::{
 };
 use raft::Status;
 
-use super::CheckContext;
+use super::{CheckContext, routes::LISTED_S};
 use crate::cluster::{
     member::Member,
     reachability::{Quorum, Reachability, SILENCE_MAX},
@@ -61,6 +61,21 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
         found.extend(diagnose(*id, node, reach(*id, DOWN_AFTER), silence(*id), has_quorum));
     }
     found
+}
+
+/// Reports an unclean end of the previous process. A restart is too quick for `NodeDown`.
+pub(super) fn check_crash(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let is_recent = |at_ms: &u64| visit.now_ms < at_ms + LISTED_S * 1_000;
+    let Some(at_ms) = visit.doctor.recovered_ms.get().copied().filter(is_recent) else { return Vec::new() };
+    let me = visit.member.identity.node_id;
+    let problem = FoundProblem::new(
+        ProblemKind::NodeCrashed,
+        me,
+        format!("node {} has crashed, was killed or has lost power", visit.member.name_of(me)),
+        "their open connections to this node broke",
+        "read the node's log before its last start, and the kernel's log for an OOM kill",
+    );
+    vec![FoundProblem { ended_ms: Some(at_ms), ..problem }]
 }
 
 /// Returns `None` if the loss may be a matter of a moment, or of this node alone. `missing` are the

@@ -75,14 +75,15 @@ impl Tracker {
     ) -> Vec<Vec<Record>> {
         let open: Vec<&Record> = subscribers.iter().flat_map(|sink| ledger.open(&sink.id)).collect();
         let mut present: BTreeMap<String, &FoundProblem> = BTreeMap::new();
-        for problem in round.problems.iter().filter(|problem| problem.ended_ms.is_none()) {
+        for problem in round.problems.iter().filter(|problem| problem.ended_ms.is_none() || is_event(problem))
+        {
             present.entry(key_of(problem, &open)).or_insert(problem);
         }
         self.count_misses(round, &open, &present);
         let mut confirmed = Vec::new();
         for (key, problem) in &present {
             let is_old = round.now_ms.saturating_sub(problem.since_ms) >= SEEN_AGE_MS;
-            if self.seen.contains(key) || (self.is_taking_over && is_old) {
+            if is_event(problem) || self.seen.contains(key) || (self.is_taking_over && is_old) {
                 confirmed.push((Notification::found(key.clone(), problem), problem.nodes.clone()));
             }
         }
@@ -156,6 +157,12 @@ impl Tracker {
         }
         due
     }
+}
+
+/// True for a problem that has always ended when it is found. It needs no second round, which a sender
+/// in a crash loop would not reach.
+fn is_event(problem: &FoundProblem) -> bool {
+    problem.problem == ProblemKind::NodeCrashed
 }
 
 /// Holds back `resolved` for the `SinkBehind` of a webhook while notifications wait for that webhook.

@@ -63,5 +63,7 @@ pub(super) async fn serve_last_config(
     gateway.drain(settings.grace).await;
     stop.cancel();
     while serving.join_next().await.is_some() {}
+    // The next start would take a remaining socket for a crash.
+    let _ = std::fs::remove_file(settings.data.join(SOCKET_FILE));
     Ok(next)
 }

@@ -192,6 +192,10 @@ pub(super) async fn start(
         }
     });
     tasks.spawn(restarted(node, move |node| rollout::serve(rollouts.clone(), node)));
+    // A clean shutdown removes the socket.
+    if node.socket_path().exists() {
+        runner.doctor.recovered_ms.get_or_init(base::clock::unix_ms);
+    }
     let socket = data_dir::listen(&node.socket_path())?;
     tasks.spawn_graceful(admin::serve_socket(node.clone(), socket, node.stopping().clone()));
     match identity {

@@ -11,7 +11,9 @@ fn problems(cluster: &Cluster) -> (Vec<String>, Value) {
     let mut report = cluster.admin(0).must("GET", "/v1/problems", &Value::Null);
     let of_machine = |found: &Value| found["problem"] == "DiskFull" || found["problem"] == "DiskSlow";
     report["problems"].as_array_mut().unwrap().retain(|found| !of_machine(found));
-    let found = report["problems"].as_array().unwrap().iter();
+    // A crash stays in the report after it has ended.
+    let found =
+        report["problems"].as_array().unwrap().iter().filter(|found| found["problem"] != "NodeCrashed");
     (found.map(|found| found["problem"].as_str().unwrap().to_owned()).collect(), report)
 }
 
@@ -67,6 +69,22 @@ fn problems_are_found_and_gone_after_the_cure() {
         (problems(&cluster).1["silent"].as_array().unwrap().len() == 1).then_some(())
     });
     cluster.nodes[2].resume();
+}
+
+#[test]
+fn a_start_after_a_kill_is_reported_and_a_start_after_a_stop_is_not() {
+    let mut cluster = Cluster::form(1);
+    let has_crashed = |cluster: &Cluster| {
+        until("the node is ready", || cluster.admin(0).is_ready().then_some(()));
+        problems(cluster).1.to_string().contains("NodeCrashed")
+    };
+    assert!(!has_crashed(&cluster));
+    cluster.nodes[0].kill();
+    cluster.nodes[0].start();
+    assert!(has_crashed(&cluster));
+    assert!(cluster.nodes[0].stop().success());
+    cluster.nodes[0].start();
+    assert!(!has_crashed(&cluster));
 }
 
 #[test]

@@ -117,6 +117,7 @@ fn each_problem_arrives_once_while_the_leader_and_the_quorum_are_lost() {
         cluster.nodes[index].start();
     }
     receiver.wait_for(&key, "resolved");
+    receiver.wait_for(&format!("NodeCrashed/{}", ids[leader]), "found");
 }
 
 #[test]

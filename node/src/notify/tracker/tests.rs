@@ -146,3 +146,12 @@ fn a_revert_is_sent_once_to_the_sinks_that_existed_and_is_never_resolved() {
     sender.round.reverts.clear();
     assert_eq!(sender.run(5), "");
 }
+
+#[test]
+fn a_crash_is_sent_at_once_and_only_once_although_it_has_ended() {
+    let crash = FoundProblem { ended_ms: Some(1), ..problem(ProblemKind::NodeCrashed, "2", &[2]) };
+    let mut sender = Fixture::new(vec![crash]);
+    assert_eq!(sender.run(5), "1 Found NodeCrashed/2");
+    sender.round.problems.clear();
+    assert_eq!(sender.run(5), "3 Resolved NodeCrashed/2");
+}
