@@ -243,9 +243,8 @@ fn is_heard(member: &Member, id: NodeId) -> bool {
 
 async fn observe(node: &Node, member: &Member) -> Observation {
     let mut report = doctor::report(node, member).await;
-    for problem in report.problems.iter_mut().filter(|problem| problem.subject.is_empty()) {
-        let names: Vec<String> = problem.nodes.iter().map(|id| member.name_of(*id)).collect();
-        problem.what = format!("{} (node {})", problem.what, names.join(", "));
+    for problem in &mut report.problems {
+        message::name_finders(problem, report.nodes.len(), |id| member.name_of(id));
     }
     let (now_ms, history) = (clock::unix_ms(), member.consensus.past().history);
     let recent = history.events().take_while(|event| now_ms.saturating_sub(event.at_ms) < REVERT_AGE_MAX_MS);

@@ -1,7 +1,7 @@
 //! Notifications, and the bodies of requests to webhooks.
 
 use model::{
-    Name,
+    Name, NodeId,
     api::{FoundProblem, ProblemKind, Severity},
     event::{Event, Tool},
     sink::{REVERTED, WebhookFormat},
@@ -47,6 +47,17 @@ pub(super) fn is_about_receiver(problem: &FoundProblem, upstream: &Name) -> bool
         && problem.subject == upstream.as_str()
         && problem.routes.is_empty()
         && problem.severity == Severity::Warning
+}
+
+/// Adds the names of the nodes that have found a problem, if it belongs to them, or if some of the
+/// `answered` nodes have not found it.
+pub(super) fn name_finders(problem: &mut FoundProblem, answered: usize, name_of: impl Fn(NodeId) -> String) {
+    let names = problem.nodes.iter().copied().map(name_of).collect::<Vec<_>>().join(", ");
+    if problem.subject.is_empty() {
+        problem.what = format!("{} (node {names})", problem.what);
+    } else if (1..answered).contains(&problem.nodes.len()) {
+        problem.what = format!("{} (found by node {names})", problem.what);
+    }
 }
 
 impl Notification {
@@ -144,6 +155,17 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
+
+    #[test]
+    fn the_nodes_are_named_unless_all_have_the_problem() {
+        let text = |answered| {
+            let mut found = FoundProblem::new(ProblemKind::TargetsOut, "orders", "down", "", "");
+            found.nodes = vec![NodeId(1), NodeId(2)];
+            name_finders(&mut found, answered, |id| format!("gw-{}", id.0));
+            found.what
+        };
+        assert_eq!([text(2), text(3)], ["down", "down (found by node gw-1, gw-2)"]);
+    }
 
     #[test]
     fn the_text_names_the_cluster_has_20_notifications_and_is_escaped_for_slack() {
