@@ -3,6 +3,7 @@
 
 mod announcer_client;
 mod connections;
+pub(crate) mod reach;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

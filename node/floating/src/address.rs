@@ -204,7 +204,7 @@ impl Address {
         let successor = successor.or_else(|| must_leave.then(|| placement.assign_successor(self.ip))?);
         hold.set_successor(successor, now);
         let can_serve = match self.obstacle {
-            None | Some(Obstacle::Stopping) => true,
+            None | Some(Obstacle::Stopping | Obstacle::NoTargets) => true,
             Some(Obstacle::NotReady) => successor.is_some(),
             Some(_) => false,
         };

@@ -65,6 +65,17 @@ impl Machine {
         }
     }
 
+    /// Sets the nodes that reach more targets than this node. They get its addresses if they can
+    /// hold them.
+    pub fn set_better_nodes(&mut self, nodes: Vec<NodeId>) {
+        self.peers.better = nodes;
+    }
+
+    /// Returns the other nodes that can hold an address.
+    pub fn able_peers(&self) -> impl Iterator<Item = NodeId> {
+        self.peers.heard.iter().filter(|(_, peer)| !peer.able_since.is_empty()).map(|(id, _)| *id)
+    }
+
     /// Takes and gives up addresses. Returns the packets to send, after the interfaces have the
     /// addresses that [`Self::report`] lists as held.
     pub fn tick(&mut self, inputs: &Inputs, now: u64) -> Vec<(IpAddr, Packet)> {
@@ -77,7 +88,10 @@ impl Machine {
         let context = Context { me: self.me, peers: &self.peers, now };
         self.addresses.retain(|ip, _| inputs.addresses.contains_key(ip));
         for (ip, obstacle) in &inputs.addresses {
-            self.addresses.entry(*ip).or_insert_with(|| Address::new(*ip, now)).observe(*obstacle, &context);
+            // Without a better node that can hold the address, this node is still the best choice.
+            let has_better = self.peers.better.iter().any(|id| self.peers.is_able(*id, *ip));
+            let obstacle = obstacle.or(has_better.then_some(Obstacle::NoTargets));
+            self.addresses.entry(*ip).or_insert_with(|| Address::new(*ip, now)).observe(obstacle, &context);
         }
 
         let owners = self.addresses.values().filter_map(|address| address.owner(&context));

@@ -29,6 +29,8 @@ pub(crate) struct Peer {
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     pub(crate) heard: BTreeMap<NodeId, Peer>,
+    /// The nodes that reach more targets than this node.
+    pub(crate) better: Vec<NodeId>,
     majority_since: Option<u64>,
     /// When a silent node was last heard again.
     arrival_at: u64,

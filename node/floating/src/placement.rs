@@ -68,7 +68,8 @@ impl<'a> Placement<'a> {
     /// Returns the best other node for an address that this node gives up, and counts the address
     /// for that node.
     pub(crate) fn assign_successor(&mut self, ip: IpAddr) -> Option<NodeId> {
-        let successor = self.candidates(ip, None).first()?.id;
+        let candidates = self.candidates(ip, None);
+        let successor = candidates.iter().min_by_key(|one| !self.peers.better.contains(&one.id))?.id;
         self.add(successor);
         Some(successor)
     }

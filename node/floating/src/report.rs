@@ -43,6 +43,9 @@ pub enum Obstacle {
     NoInterface = 7,
     /// Another program has configured the address on the same machine.
     Configured = 8,
+    /// The node can't connect to targets that another node reaches. It keeps an address until
+    /// another node can hold it.
+    NoTargets = 10,
     /// A system call of the announcer has failed. Also stands for obstacles of newer versions.
     #[serde(other)]
     Failed = 9,
@@ -164,7 +167,7 @@ mod tests {
     use super::*;
 
     fn entry() -> impl Strategy<Value = Entry> {
-        (0..10_u8, 0..5_usize, any::<NodeId>(), any::<u32>()).prop_map(|(obstacle, role, node, claim)| {
+        (0..11_u8, 0..5_usize, any::<NodeId>(), any::<u32>()).prop_map(|(obstacle, role, node, claim)| {
             let roles = [Role::Idle, Role::Witness, Role::Holder, Role::Leaving(node), Role::Released(node)];
             Entry { obstacle: Obstacle::from_repr(obstacle), role: roles[role], claim }
         })

@@ -172,3 +172,17 @@ fn without_a_candidate_each_node_gives_its_reason() {
     let expected = vec![(2, Obstacle::NoInterface), (1, Obstacle::NotAllowed)];
     assert_eq!((world.holders(ip), trouble(&world, ip)), (vec![], Some(Trouble::NoCandidate(expected))));
 }
+
+#[test]
+fn a_node_that_reaches_fewer_targets_holds_an_address_only_without_a_better_node() {
+    for (mut world, ip, holder) in clusters(3, 1) {
+        let better = holder % 3 + 1;
+        world.node(holder).better = vec![better];
+        world.run(30_000);
+        assert_eq!(world.takes, [(ip, better)]);
+        world.node(better % 3 + 1).better = vec![better];
+        world.run(1_000);
+        world.kill(better);
+        assert!(takeover_ms(&mut world, ip, better) <= 3_000);
+    }
+}

@@ -75,6 +75,10 @@ fn describe(obstacle: Obstacle) -> (&'static str, &'static str) {
             "another program has configured the address on its machine",
             "remove the address there, for example by stopping keepalived. A node then takes it",
         ),
+        Obstacle::NoTargets => (
+            "it can't connect to targets that another node reaches",
+            "check the network between that machine and the targets: gwctl targets",
+        ),
         Obstacle::Failed => {
             ("its announcer can't add or announce the address", "read the log of the announcer")
         }

@@ -121,6 +121,7 @@ impl Runner {
         tasks.spawn(restarted(both, move |(node, member)| floating_ips::run(outputs.clone(), node, member)));
         tasks.spawn(restarted(both, move |(node, member)| doctor::watch(doctor.clone(), node, member)));
         tasks.spawn(restarted(both, move |(node, member)| notify::run(notifier.clone(), node, member)));
+        tasks.spawn(restarted(both, |(node, member)| floating_ips::reach::watch(node, member)));
         tasks.spawn(restarted(both, |(node, member)| dns::fill_missing(node, member)));
         tasks.spawn(restarted(both, |(node, member)| expire_drains(node, member)));
         tasks.spawn(restarted(both, |(node, member)| write_backups(node, member)));

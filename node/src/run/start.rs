@@ -163,6 +163,7 @@ pub(super) async fn start(
         (policy_tasks, purge_listeners) = (control.tasks, control.purge_listeners);
         node::questions::add_responders(&mut responders, &node);
         doctor::add_responders(&mut responders, &doctor, &node);
+        floating_ips::reach::add_responders(&mut responders, &node);
         notify::add_responders(&mut responders, &notifier, &node);
         rollout::add_responders(&mut responders, &rollouts, &node);
         admin::api::add_responders(&mut responders, &node);

@@ -9,7 +9,7 @@ const RECOVERY_MS: u64 = 3_000;
 fn inject_fault(world: &mut World) {
     let count = world.nodes.len() as u64;
     let (id, other) = (1 + world.below(count), 1 + world.below(count));
-    match world.below(12) {
+    match world.below(13) {
         0 => world.kill(id),
         1 => world.start(id),
         2 => world.node(id).is_paused ^= true,
@@ -23,6 +23,7 @@ fn inject_fault(world: &mut World) {
         8 => world.node(id).obstacle = Some(Obstacle::Stopping),
         9 => world.node(id).obstacle = Some(Obstacle::NotReady),
         10 if world.node(id).obstacle.is_none() => world.kill_announcer(id),
+        11 => world.node(id).better = (1..id).collect(),
         _ => end_faults(world),
     }
 }
@@ -32,6 +33,7 @@ fn end_faults(world: &mut World) {
     for id in 1..=world.nodes.len() as u64 {
         let node = world.node(id);
         (node.is_paused, node.is_unplugged, node.obstacle) = (false, false, None);
+        node.better.clear();
         if node.machine.is_none() {
             world.start(id);
         }

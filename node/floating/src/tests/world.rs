@@ -16,6 +16,8 @@ pub(super) struct Node {
     /// `None` while the process does not run.
     pub(super) machine: Option<Machine>,
     pub(super) obstacle: Option<Obstacle>,
+    /// The nodes that reach more targets.
+    pub(super) better: Vec<NodeId>,
     pub(super) is_paused: bool,
     pub(super) is_unplugged: bool,
     /// True if connections stay open during a handover.
@@ -205,6 +207,7 @@ impl World {
                     machine.record_drained(ip, now);
                 }
             }
+            machine.set_better_nodes(node.better.clone());
             let before = machine.report().clone();
             packets = machine.tick(&Inputs { voters: self.voters.clone(), addresses }, now);
             if before != *machine.report() {

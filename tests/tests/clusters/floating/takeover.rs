@@ -1,11 +1,18 @@
 //! Another node takes the address of a holder that fails.
 
-use std::{fs, net::IpAddr};
+use std::{
+    fs,
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
 
-use phalanx_tests::{namespace::in_own_network, until};
+use phalanx_tests::{http, namespace::in_own_network, until};
 use rustix::process::Signal;
 
-use super::site::{ALL, Site};
+use super::{
+    lan::PORT,
+    site::{ALL, Site},
+};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Fault {
@@ -123,5 +130,23 @@ fn an_address_survives_each_failure_of_its_holder() {
         });
         site.nodes[last].start();
         wait_until_held_by(&site, last, ips);
+    });
+}
+
+#[test]
+#[ignore = "needs ip and user namespaces: run `cargo xtask test`"]
+fn a_holder_that_reaches_no_target_hands_over_its_address() {
+    in_own_network("floating::takeover::a_holder_that_reaches_no_target_hands_over_its_address", || {
+        let site = Site::form();
+        let ip = site.add("six", "2001:db8::100");
+        let old = site.wait_for_holder(ip);
+        // Clients use IPv6, and only the target's IPv4 address is cut off. It has no health check.
+        site.machines[old].ip("route add unreachable 192.0.2.1");
+        until("another node serves the route", || {
+            let proxy = SocketAddr::new(ip, PORT);
+            let answer = http::get_within(Duration::from_secs(1), proxy, "/ipv4/0", &[]).ok()?;
+            (answer.status == 200).then_some(())
+        });
+        assert_ne!(site.wait_for_holder(ip), old);
     });
 }

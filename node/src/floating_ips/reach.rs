@@ -1,0 +1,216 @@
+//! Judges whether other nodes would serve clients better, because they reach more targets (ADR 0142).
+//!
+//! Failed requests and health checks only start a comparison. The nodes' own TCP connections decide
+//! it, so clients can't influence the result.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::ErrorKind,
+    net::SocketAddr,
+    sync::Arc,
+    time::Duration,
+};
+
+use futures::future::join_all;
+use gateway::Gateway;
+use model::{Name, NodeId};
+use serde::{Deserialize, Serialize};
+use tokio::net::TcpStream;
+
+use crate::{
+    cluster::{
+        member::Member,
+        questions::{Question, Responders},
+    },
+    node::Node,
+};
+
+/// The time between two rounds.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Time limit for a connection. It covers one lost SYN.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Time limit for another node to answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The maximum number of upstreams in a round.
+const UPSTREAMS_MAX: usize = 32;
+/// The maximum number of targets that are tried for each upstream.
+const TARGETS_MAX: usize = 4;
+/// The maximum number of nodes that are asked.
+const PEERS_MAX: usize = 4;
+/// A node is better after it has won this many rounds in a row.
+const WINS_MIN: u32 = 3;
+/// It then stays better for this many rounds without a winner, so that a flapping link moves an
+/// address only once.
+const HOLD_ROUNDS: u32 = 30;
+
+/// Whether a node can connect to a target of an upstream. `None` if the node can't tell.
+type Reach = Option<bool>;
+
+/// Asks a node to connect to these upstreams. The answer has the same order.
+#[derive(Serialize, Deserialize)]
+struct Probe(Vec<Name>);
+
+impl Question for Probe {
+    const NAME: &'static str = "reach_upstreams";
+    type Answer = Vec<Reach>;
+}
+
+/// Adds the responder for [`Probe`].
+pub(crate) fn add_responders(responders: &mut Responders, node: &Arc<Node>) {
+    responders.add(node, probe);
+}
+
+async fn probe(node: Arc<Node>, question: Probe) -> Result<Vec<Reach>, String> {
+    let plan = node.with_gateway(Gateway::plan)?;
+    let mut attempts = Vec::new();
+    for name in question.0.iter().take(UPSTREAMS_MAX) {
+        let endpoints = plan.upstream(name).into_iter().flat_map(|upstream| upstream.endpoints.all());
+        let addresses = endpoints.filter(|endpoint| endpoint.weight > 0).map(|endpoint| endpoint.address);
+        attempts.push(reach_any(addresses.take(TARGETS_MAX).collect()));
+    }
+    Ok(join_all(attempts).await)
+}
+
+async fn reach_any(addresses: Vec<SocketAddr>) -> Reach {
+    join_all(addresses.into_iter().map(connect)).await.into_iter().flatten().max()
+}
+
+async fn connect(address: SocketAddr) -> Reach {
+    use ErrorKind::{
+        ConnectionRefused, HostUnreachable, InvalidInput, NetworkDown, NetworkUnreachable, PermissionDenied,
+    };
+    let connected = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
+    match connected.map(|result| result.map_err(|error| error.kind())) {
+        Ok(Ok(_)) => Some(true),
+        // Linux gives the last two errors for blackhole and prohibit routes.
+        Err(_)
+        | Ok(Err(
+            ConnectionRefused | HostUnreachable | NetworkUnreachable | NetworkDown | InvalidInput
+            | PermissionDenied,
+        )) => Some(false),
+        // Clients can use up descriptors and ports.
+        Ok(Err(_)) => None,
+    }
+}
+
+/// Compares this node with the others while all targets of an upstream fail. Never returns.
+pub(crate) async fn watch(node: Arc<Node>, member: Arc<Member>) {
+    let mut scores: BTreeMap<u64, u32> = BTreeMap::new();
+    let mut unreached = Vec::new();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let peers: Vec<u64> = match &*node.floating.machine.lock() {
+            Some(machine) if node.settings.announcer.is_some() => {
+                machine.able_peers().take(PEERS_MAX).collect()
+            }
+            _ => Vec::new(),
+        };
+        let names = if peers.is_empty() { Vec::new() } else { choose_upstreams(&node, &unreached) };
+        let (own, answers) = ask(&node, &member, &peers, &names).await;
+        let previous = std::mem::take(&mut scores);
+        for (id, theirs) in peers.into_iter().zip(answers) {
+            scores.insert(id, next_score(previous.get(&id).copied().unwrap_or(0), &own, &theirs));
+        }
+        if scores.values().all(|score| *score == 0) {
+            unreached.clear();
+        } else if own.contains(&Some(false)) {
+            let failed = names.into_iter().zip(own).filter(|(_, reach)| *reach == Some(false));
+            unreached = failed.map(|(name, _)| name).collect();
+        }
+        let better = scores.iter().filter(|(_, score)| **score >= WINS_MIN).map(|(id, _)| *id).collect();
+        if let Some(machine) = &mut *node.floating.machine.lock() {
+            machine.set_better_nodes(better);
+        }
+    }
+}
+
+/// Returns the upstreams of routes whose targets all fail. `unreached` has the upstreams by which
+/// another node leads. They stay in the list, because a node without addresses gets no requests.
+/// The remaining upstreams follow then, because that node must be worse at none.
+fn choose_upstreams(node: &Node, unreached: &[Name]) -> Vec<Name> {
+    let Ok(plan) = node.with_gateway(Gateway::plan) else { return Vec::new() };
+    let config = plan.config();
+    let is_suspect = |name: &&Name| {
+        unreached.contains(name)
+            || plan.upstream(name).is_some_and(|upstream| {
+                let total = upstream.endpoints.all().iter().filter(|endpoint| endpoint.weight > 0).count();
+                upstream.failing_targets().len() >= total.max(1)
+            })
+    };
+    let (mut names, others): (Vec<&Name>, Vec<&Name>) = config.upstreams.keys().partition(is_suspect);
+    if names.is_empty() {
+        return Vec::new();
+    }
+    if !unreached.is_empty() {
+        names.extend(others);
+    }
+    let http = config.routes.values().flat_map(|route| route.spec.calls()).map(|(_, name)| name);
+    let tcp = config.tcp_routes.values().flat_map(|route| route.spec.weighted_upstreams());
+    let used: BTreeSet<&Name> = http.chain(tcp.map(|(name, _)| name)).collect();
+    names.into_iter().filter(|name| used.contains(name)).take(UPSTREAMS_MAX).cloned().collect()
+}
+
+/// Returns the results of this node, and of each peer. A node that fails to answer has none.
+async fn ask(
+    node: &Arc<Node>,
+    member: &Member,
+    peers: &[u64],
+    names: &[Name],
+) -> (Vec<Reach>, Vec<Vec<Reach>>) {
+    if names.is_empty() {
+        return (Vec::new(), Vec::new());
+    }
+    let (question, mut asking) = (Probe(names.to_vec()), Vec::new());
+    for id in peers {
+        asking.push(member.ask_one(NodeId(*id), &question, ANSWER_TIMEOUT));
+    }
+    let (own, answers) = tokio::join!(probe(node.clone(), Probe(names.to_vec())), join_all(asking));
+    (own.unwrap_or_default(), answers.into_iter().map(Result::unwrap_or_default).collect())
+}
+
+/// Returns the score of another node after a round. The node is better from [`WINS_MIN`] on.
+fn next_score(score: u32, own: &[Reach], theirs: &[Reach]) -> u32 {
+    let wins = |one: &[Reach], other: &[Reach]| {
+        one.iter().zip(other).any(|pair| pair == (&Some(true), &Some(false)))
+    };
+    match (wins(theirs, own), wins(own, theirs)) {
+        (true, false) if score + 1 >= WINS_MIN => WINS_MIN + HOLD_ROUNDS,
+        (true, false) => score + 1,
+        (false, false) if score > WINS_MIN => score - 1,
+        _ => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const UP: Reach = Some(true);
+    const DOWN: Reach = Some(false);
+
+    fn score_after(rounds: u32, score: u32, own: [Reach; 2], theirs: [Reach; 2]) -> u32 {
+        (0..rounds).fold(score, |score, _| next_score(score, &own, &theirs))
+    }
+
+    #[test]
+    fn a_node_is_better_only_if_it_keeps_reaching_more_and_nothing_less() {
+        assert!(score_after(WINS_MIN, 0, [DOWN, UP], [UP, UP]) >= WINS_MIN);
+        assert!(score_after(WINS_MIN - 1, 0, [DOWN, UP], [UP, UP]) < WINS_MIN);
+        for (own, theirs) in [
+            ([DOWN, UP], [DOWN, UP]),
+            ([DOWN, UP], [UP, DOWN]),
+            ([None, UP], [UP, UP]),
+            ([DOWN, UP], [None, UP]),
+        ] {
+            assert_eq!(score_after(100, 0, own, theirs), 0, "{own:?}, {theirs:?}");
+        }
+    }
+
+    #[test]
+    fn a_better_node_stays_better_for_a_while_unless_it_becomes_worse() {
+        let score = score_after(WINS_MIN, 0, [DOWN, UP], [UP, UP]);
+        assert!(score_after(HOLD_ROUNDS, score, [UP, UP], [UP, UP]) >= WINS_MIN);
+        assert_eq!(score_after(HOLD_ROUNDS + 1, score, [UP, UP], [UP, UP]), 0);
+        assert_eq!(score_after(1, score, [UP, UP], [UP, DOWN]), 0);
+    }
+}
