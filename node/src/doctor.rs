@@ -89,13 +89,14 @@ impl CheckContext<'_> {
 }
 
 /// All checks of a single node.
-const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 16] = [
+const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 17] = [
     members::check,
     members::check_crash,
     config::check,
     config::check_served_files,
     config::check_removed_features,
     floating_ips::check,
+    floating_ips::check_standbys,
     names::check,
     targets::check,
     providers::check,

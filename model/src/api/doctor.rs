@@ -63,6 +63,7 @@ problems! {
     ConfigStuck "A node does not use the newest config, or the config uses a removed feature.";
     FileBroken "The last save of the files of `gwnode serve` has errors.";
     FloatingIpDown "No node can hold a floating IP, or another machine answers for it.";
+    FloatingIpAtRisk "Only one node can hold a floating IP, or a node can't because it misses targets.";
     NameUnresolved "The DNS name of a target has no address, or the name server fails.";
     TargetsOut "Targets of an upstream are ejected or unhealthy, or their requests fail.";
     ProviderDown "An identity provider can't be reached, or refuses the gateway.";

@@ -34,6 +34,7 @@ const TITLES = {
   ConfigStuck: (path) => path ? `${path} uses a removed feature` : "A node serves an old config",
   FileBroken: (name) => `${name} has errors`,
   FloatingIpDown: (name) => `Floating IP ${name} is at risk`,
+  FloatingIpAtRisk: (name) => `Floating IP ${name} lacks a standby node`,
   NameUnresolved: (name) => `DNS lookups fail: ${name}`,
   TargetsOut: (name) => `Upstream ${name} has unavailable targets`,
   ProviderDown: (issuer) => `Identity provider ${issuer} fails`,

@@ -154,6 +154,11 @@ impl Machine {
             .map(|(ip, _)| *ip)
     }
 
+    /// Returns each other node that is heard, and why it can't hold the address.
+    pub fn obstacles(&self, ip: IpAddr) -> BTreeMap<NodeId, Option<Obstacle>> {
+        self.peers.entries(ip).map(|(id, entry)| (id, entry.obstacle)).collect()
+    }
+
     /// Returns the addresses whose connections must end on this node.
     pub fn steps(&self) -> BTreeMap<IpAddr, HandoverStep> {
         self.addresses.iter().filter_map(|(ip, address)| Some((*ip, address.step(self.ticked_at)?))).collect()

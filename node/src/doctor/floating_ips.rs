@@ -1,4 +1,4 @@
-//! Checks whether each floating IP has a holder, and no other machine answers for it.
+//! Checks whether each floating IP has a holder and a standby, and no other machine answers for it.
 
 use floating::{Obstacle, Trouble};
 use model::{
@@ -7,6 +7,13 @@ use model::{
 };
 
 use super::{CheckContext, list_names};
+use crate::cluster::member;
+
+/// The reason and the next step for a member whose report does not arrive.
+const SILENT: (&str, &str) = (
+    "it is not heard, or has no setting `announcer`",
+    "start that node with the setting `announcer`, and allow UDP to the peer port",
+);
 
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let config = visit.node.config.borrow().clone();
@@ -42,6 +49,34 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
                 problem(what, "no node answers at this address", describe(obstacles.first()?.1).1).critical()
             }
         })
+    });
+    problems.collect()
+}
+
+/// Checks the addresses that this node holds.
+pub(super) fn check_standbys(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let (config, me) = (visit.node.config.borrow().clone(), visit.member.identity.node_id);
+    let others = member::others(&visit.member.consensus.cluster().borrow(), me);
+    let held = visit.node.floating.held_by(me);
+    let addresses = config.floating_ips.iter().filter(|(_, entry)| held.contains(&entry.spec.ip));
+    let problems = addresses.filter_map(|(name, entry)| {
+        let ip = entry.spec.ip;
+        let obstacles = visit.node.floating.machine.lock().as_ref()?.obstacles(ip);
+        let has_standby = obstacles.values().any(Option::is_none);
+        let reasons = others.iter().filter_map(|id| match obstacles.get(&id.0) {
+            Some(Some(Obstacle::NoTargets)) => Some((*id, describe(Obstacle::NoTargets))),
+            _ if has_standby => None,
+            Some(obstacle) => obstacle.map(|obstacle| (*id, describe(obstacle))),
+            None => Some((*id, SILENT)),
+        });
+        let (reasons, steps): (Vec<String>, Vec<&str>) =
+            reasons.map(|(id, (why, next))| (format!("{} ({why})", visit.member.name_of(id)), next)).unzip();
+        let (who, clients) = match has_standby {
+            true => ("not all nodes", "not affected; another node holds the address"),
+            false => ("no second node", "lose this address if its holder fails"),
+        };
+        let what = format!("{who} can hold {ip}, the floating IP {name}: {}", list_names(&reasons));
+        Some(FoundProblem::new(ProblemKind::FloatingIpAtRisk, name.as_str(), what, clients, *steps.first()?))
     });
     problems.collect()
 }

@@ -59,6 +59,13 @@ fn check_ends_of_announcers(site: &mut Site, ip: IpAddr) {
     // Its socket is stale.
     site.machines[0].start_announcer();
     assert_eq!(site.wait_for_holder(ip), 0);
+    until("the doctor says why no other node can hold the address", || {
+        let report = site.nodes[0].admin.must("GET", "/v1/problems", &Value::Null);
+        let is_at_risk =
+            |found: &&Value| found["problem"] == "FloatingIpAtRisk" && found["subject"] == "four";
+        let what = report["problems"].as_array()?.iter().find(is_at_risk)?["what"].as_str()?;
+        (what.starts_with("no second node") && what.contains("announcer")).then_some(())
+    });
     assert!(site.machines[0].end_announcer(Signal::TERM).success());
     assert!(!site.machines[0].has(ip), "the announcer has left its address behind");
 }

@@ -148,5 +148,9 @@ fn a_holder_that_reaches_no_target_hands_over_its_address() {
             (answer.status == 200).then_some(())
         });
         assert_ne!(site.wait_for_holder(ip), old);
+        until("the doctor gives the reason", || {
+            let report = site.nodes[0].admin.must("GET", "/v1/problems", &serde_json::Value::Null);
+            report.to_string().find("targets that another node reaches")
+        });
     });
 }
