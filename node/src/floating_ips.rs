@@ -159,7 +159,7 @@ impl<'a> Driver<'a> {
         self.outputs.is_handed_over.send_replace(hold.is_empty() || is_draining && !is_leaving);
         self.follow_steps(steps, &hold);
         let (probe, announce) = (packets_of(Packet::Probe), packets_of(Packet::Announcement));
-        self.announcer.update(Update { watch, hold, probe, announce });
+        self.announcer.update(Update { watch, hold, probe, announce, timeout: node.settings.takeover_after });
         if report != before {
             node.floating.heartbeat_due.notify_one();
             self.record_changes(&before, &report);
@@ -170,7 +170,8 @@ impl<'a> Driver<'a> {
     fn advance(&mut self, me: NodeId, inputs: &Inputs) -> (Vec<(IpAddr, Packet)>, Report, Report, Handovers) {
         let mut machine = self.node.floating.machine.lock();
         let now_ms = self.node.floating.now_ms();
-        let machine = machine.get_or_insert_with(|| Machine::new(me.0, now_ms));
+        let timeout_ms = base::clock::millis(self.node.settings.takeover_after);
+        let machine = machine.get_or_insert_with(|| Machine::new(me.0, now_ms).with_timeout(timeout_ms));
         if let Some(Ok((at_ms, drained))) = self.search.try_join_next() {
             drained.into_iter().for_each(|ip| machine.record_drained(ip, at_ms));
         }

@@ -52,6 +52,9 @@ model::declare_settings! {
         /// Socket of `gwnode announcer` on this machine. With it, the node can hold
         /// [floating IPs](../recipes/floating-ip.md)
         pub(crate) announcer: Option<PathBuf> = optional(Node, path("SOCKET")),
+        /// How long the holder of a floating IP may be silent before another node takes over, from
+        /// 1s to 30s. Use the same value on all nodes
+        pub(crate) takeover_after: Duration = setting(Node, values::takeover_after(), "1s"),
         /// Address for other nodes: TCP for Raft and joining, UDP for gossip
         pub(crate) peer: SocketAddr = setting(Node, values::address(7000), "0.0.0.0:7000"),
         /// Address for the admin API, which is available once the node is in a cluster

@@ -26,8 +26,11 @@ use tokio::{io::Interest, net::UnixStream};
 
 /// The maximum time between two [`Request::Update`]s.
 pub const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
-/// Each side closes the connection if the other is silent for this long.
+/// Each side closes the connection if the other is silent for this long, unless an [`Update`] sets a
+/// longer timeout.
 pub const TIMEOUT: Duration = Duration::from_millis(floating::PAUSE_MS);
+/// The longest timeout.
+pub const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// The maximum number of descriptors with one message. Linux allows 253.
 pub const DESCRIPTORS_MAX: usize = 128;
 /// The maximum size of a message. Four lists of 64 IPv6 addresses have 11 KB.
@@ -45,6 +48,8 @@ pub struct Update {
     pub probe: BTreeSet<IpAddr>,
     /// The held addresses for which to send one announcement.
     pub announce: BTreeSet<IpAddr>,
+    /// The timeout from now on. The announcer limits it to [`TIMEOUT`] to [`TIMEOUT_MAX`].
+    pub timeout: Duration,
 }
 
 /// A message of the node.
@@ -158,7 +163,13 @@ mod tests {
         let (near, far) = Socket::pair(Domain::UNIX, Type::SEQPACKET.nonblocking(), None).unwrap();
         let [near, mut far] = [near, far].map(|end| Channel::new(UnixStream::from_std(end.into()).unwrap()));
         let all: BTreeSet<IpAddr> = (0..64).map(|at| Ipv6Addr::from_bits(u128::MAX - at).into()).collect();
-        let update = Update { watch: all.clone(), hold: all.clone(), probe: all.clone(), announce: all };
+        let update = Update {
+            watch: all.clone(),
+            hold: all.clone(),
+            probe: all.clone(),
+            announce: all,
+            timeout: TIMEOUT,
+        };
         let (request, file) = (Request::Update(update), tempfile::tempfile().unwrap());
         near.send(&request, &[file.as_fd(); DESCRIPTORS_MAX]).unwrap();
         let (received, descriptors) = far.receive::<Request>().await.unwrap();

@@ -19,7 +19,7 @@ use tokio::{
 use crate::{
     host::Host,
     link, netlink,
-    protocol::{Channel, Request, TIMEOUT, network_namespace},
+    protocol::{Channel, Request, TIMEOUT, TIMEOUT_MAX, network_namespace},
 };
 
 /// Why the announcer has ended.
@@ -91,7 +91,7 @@ fn listen(path: &Path) -> io::Result<Socket> {
 /// Serves a node until its connection fails or is silent. Returns `Ok` with an error that must end
 /// the announcer.
 async fn serve(mut channel: Channel, mut host: Host<'_>) -> io::Result<Error> {
-    let mut deadline = Instant::now() + TIMEOUT;
+    let (mut timeout, mut deadline) = (TIMEOUT, Instant::now() + TIMEOUT);
     loop {
         let received = tokio::select! {
             biased;
@@ -104,9 +104,12 @@ async fn serve(mut channel: Channel, mut host: Host<'_>) -> io::Result<Error> {
         };
         // If this process was paused, the request is stale, and another node has the addresses.
         let Some((request, listeners)) = received.filter(|_| Instant::now() < deadline) else {
-            return Err(io::Error::new(ErrorKind::TimedOut, "no request for a second"));
+            return Err(io::Error::new(ErrorKind::TimedOut, format!("no request for {timeout:?}")));
         };
-        deadline = Instant::now() + TIMEOUT;
+        if let Request::Update(update) = &request {
+            timeout = update.timeout.clamp(TIMEOUT, TIMEOUT_MAX);
+        }
+        deadline = Instant::now() + timeout;
         match request {
             Request::Hello { namespace }
                 if namespace.zip(network_namespace()).is_some_and(|(node, own)| node != own) =>

@@ -11,8 +11,8 @@ use crate::{
 
 /// The time between two calls of [`Machine::tick`].
 pub const TICK_MS: u64 = 50;
-/// After this time without a tick, the announcer has removed the node's addresses, and the other
-/// nodes have taken them.
+/// The default and shortest timeout. After the timeout without a tick, the announcer has removed the
+/// node's addresses, and the other nodes have taken them.
 pub const PAUSE_MS: u64 = 1_000;
 
 /// What the node knows about itself and the config.
@@ -39,11 +39,17 @@ impl Machine {
     pub fn new(me: NodeId, now: u64) -> Self {
         Self {
             me,
-            peers: Peers::default(),
+            peers: Peers::new(PAUSE_MS),
             addresses: BTreeMap::new(),
             report: Report::default(),
             ticked_at: now,
         }
+    }
+
+    /// Replaces the default timeout, [`PAUSE_MS`]. All nodes should have the same.
+    #[must_use]
+    pub fn with_timeout(self, timeout_ms: u64) -> Self {
+        Self { peers: Peers::new(timeout_ms), ..self }
     }
 
     /// Stores the report of another member. Returns `true` if it has changed, so that a tick is due.
@@ -80,7 +86,7 @@ impl Machine {
     /// addresses that [`Self::report`] lists as held.
     pub fn tick(&mut self, inputs: &Inputs, now: u64) -> Vec<(IpAddr, Packet)> {
         if self.is_paused(now) {
-            self.peers = Peers::default();
+            self.peers = Peers::new(self.peers.timeout_ms);
             self.addresses.values_mut().for_each(|address| address.restart(now));
         }
         self.ticked_at = now;
@@ -132,7 +138,7 @@ impl Machine {
 
     /// True if the last tick is too long ago. [`Self::report`] is wrong then, and must not be sent.
     pub fn is_paused(&self, now: u64) -> bool {
-        now >= self.ticked_at + PAUSE_MS
+        now >= self.ticked_at + self.peers.timeout_ms
     }
 
     /// The report of the last tick.

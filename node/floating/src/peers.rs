@@ -4,15 +4,14 @@ use std::{cmp::Reverse, collections::BTreeMap, net::IpAddr};
 
 use crate::report::{Entry, NodeId, Report, Role};
 
-/// A node that was silent for this long is forgotten.
-const SILENCE_MS: u64 = 1_000;
 /// A voter counts towards a majority for this long after its report. It is shorter than
-/// [`SILENCE_MS`], because an unplugged node loses the others one after the other.
+/// the timeout, because an unplugged node loses the others one after the other.
 const MAJORITY_WINDOW_MS: u64 = 500;
 /// A majority is stable after this time. By then, all its members hear each other.
 const STABLE_AFTER_MS: u64 = 1_000;
-/// A majority takes the addresses of a holder that has heard no majority for this long.
-const ISOLATED_AFTER_MS: u64 = 2_000;
+/// A majority takes the addresses of a holder that has heard no majority for the timeout, and then
+/// for this long.
+const ISOLATED_AFTER_MS: u64 = 1_000;
 
 /// Another node that is heard.
 #[derive(Debug)]
@@ -31,6 +30,8 @@ pub(crate) struct Peers {
     pub(crate) heard: BTreeMap<NodeId, Peer>,
     /// The nodes that reach more targets than this node.
     pub(crate) better: Vec<NodeId>,
+    /// A node that was silent for this long is forgotten.
+    pub(crate) timeout_ms: u64,
     majority_since: Option<u64>,
     /// When a silent node was last heard again.
     arrival_at: u64,
@@ -38,6 +39,10 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
+    pub(crate) fn new(timeout_ms: u64) -> Self {
+        Self { timeout_ms, ..Self::default() }
+    }
+
     /// Stores a report. Returns `true` if it differs from the previous one.
     pub(crate) fn receive(&mut self, from: NodeId, report: Report, now: u64) -> bool {
         if self.heard.get(&from).is_none_or(|peer| now > peer.heard_at + MAJORITY_WINDOW_MS) {
@@ -65,7 +70,7 @@ impl Peers {
     /// Forgets silent nodes, and counts the voters.
     pub(crate) fn update(&mut self, me: NodeId, voters: &[NodeId], now: u64) {
         self.now = now;
-        self.heard.retain(|_, peer| now < peer.heard_at + SILENCE_MS);
+        self.heard.retain(|_, peer| now < peer.heard_at + self.timeout_ms);
         let is_recent = |peer: &Peer| now <= peer.heard_at + MAJORITY_WINDOW_MS;
         let heard = voters.iter().filter(|id| **id == me || self.heard.get(id).is_some_and(is_recent));
         let has_majority = 2 * heard.count() > voters.len();
@@ -91,8 +96,9 @@ impl Peers {
     /// misses changes of the config.
     pub(crate) fn is_isolated(&self, id: NodeId) -> bool {
         self.heard.get(&id).is_none_or(|peer| {
-            self.majority_since
-                .is_some_and(|since| self.now >= since.max(peer.majority_at) + ISOLATED_AFTER_MS)
+            self.majority_since.is_some_and(|since| {
+                self.now >= since.max(peer.majority_at) + self.timeout_ms + ISOLATED_AFTER_MS
+            })
         })
     }
 

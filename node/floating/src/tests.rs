@@ -186,3 +186,24 @@ fn a_node_that_reaches_fewer_targets_holds_an_address_only_without_a_better_node
         assert!(takeover_ms(&mut world, ip, better) <= 3_000);
     }
 }
+
+#[test]
+fn a_longer_timeout_outlasts_a_pause_and_lost_frames() {
+    for seed in 0..20 {
+        let mut world = World::new(seed, 3, 3, 1);
+        world.timeout_ms = 5_000;
+        (1..=3).for_each(|id| world.start(id));
+        world.run(15_000);
+        world.takes.clear();
+        let ip = world.ips[0];
+        let holder = world.server(ip).unwrap();
+        for fault in [(true, false), (false, false), (false, true), (false, false)] {
+            let node = world.node(holder);
+            (node.is_paused, node.is_unplugged) = fault;
+            world.run(4_000);
+        }
+        assert_eq!((world.server(ip), world.takes.len()), (Some(holder), 0));
+        world.kill(holder);
+        assert!(takeover_ms(&mut world, ip, holder) <= 5_200);
+    }
+}

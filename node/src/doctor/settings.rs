@@ -31,6 +31,9 @@ pub(super) fn shared(settings: &Settings) -> BTreeMap<String, String> {
         ("backup_dir", settings.backup_dir.is_some().to_string()),
     ];
     let mut values = Vec::from(values);
+    if settings.announcer.is_some() {
+        values.push(("takeover_after", settings.takeover_after.as_millis().to_string()));
+    }
     if settings.backup_dir.is_some() {
         let keys: BTreeSet<String> = settings.backup_encrypt_to.iter().map(ToString::to_string).collect();
         values.extend([

@@ -90,7 +90,8 @@ impl AnnouncerClient {
         let Some(session) = self.session.as_ref().filter(|_| !addresses.is_empty()) else {
             // Removing a filter needs no capability, and fails if there is none. It is repeated,
             // because the announcer may not have read the last request yet.
-            if !self.filtered.is_empty() || self.filter_sent_at.elapsed() < 2 * TIMEOUT {
+            let timeout = self.last.as_ref().map_or(TIMEOUT, |(update, _)| update.timeout);
+            if !self.filtered.is_empty() || self.filter_sent_at.elapsed() < 2 * timeout {
                 listeners.iter().for_each(|listener| drop(SockRef::from(listener).detach_filter()));
             }
             return self.filtered.clear();
@@ -141,7 +142,7 @@ impl Session {
     }
 
     fn send(&mut self, update: &Update) -> io::Result<()> {
-        if self.unanswered.front().is_some_and(|(sent_at, _)| sent_at.elapsed() >= TIMEOUT) {
+        if self.unanswered.front().is_some_and(|(sent_at, _)| sent_at.elapsed() >= update.timeout) {
             return Err(io::ErrorKind::TimedOut.into());
         }
         self.unanswered.push_back((Instant::now(), update.hold.clone()));

@@ -3,14 +3,16 @@
 use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
+use announcer::protocol::{TIMEOUT, TIMEOUT_MAX};
 use backup_keys::PublicKey;
 use base::secret::{self, Form};
 use gateway::Destination;
 use model::{
     Name,
-    settings::parse::{Parser, from_str, one_of, path, size, text},
+    settings::parse::{Parser, duration, from_str, one_of, path, size, text},
     tcp_route::PROXY_TLS,
 };
 
@@ -97,6 +99,13 @@ pub(super) fn addresses() -> Parser<Vec<String>> {
 
 pub(super) fn object_name() -> Parser<Name> {
     Parser::new("NAME", |text| Name::new(text).map_err(|error| error.to_string()))
+}
+
+pub(super) fn takeover_after() -> Parser<Duration> {
+    duration().and_then(|time: Duration| match (TIMEOUT..=TIMEOUT_MAX).contains(&time) {
+        true => Ok(time),
+        false => Err(format!("must be {TIMEOUT:?} to {TIMEOUT_MAX:?}")),
+    })
 }
 
 pub(super) fn traffic_disk() -> Parser<u64> {

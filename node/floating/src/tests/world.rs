@@ -38,6 +38,8 @@ pub(super) struct World {
     pub(super) nodes: BTreeMap<NodeId, Node>,
     pub(super) ips: Vec<IpAddr>,
     pub(super) voters: Vec<NodeId>,
+    /// Applies to the nodes that start later.
+    pub(super) timeout_ms: u64,
     /// The directions in which reports are lost. ARP still works.
     pub(super) cuts: Vec<(NodeId, NodeId)>,
     /// The share of lost reports and ARP packets.
@@ -59,6 +61,7 @@ impl World {
             nodes: (1..=nodes).map(|id| (id, Node::default())).collect(),
             ips: (0..ips).map(|at| IpAddr::from([192, 0, 2, 100 + at])).collect(),
             voters: (1..=voters).collect(),
+            timeout_ms: PAUSE_MS,
             cuts: Vec::new(),
             loss_percent: 0,
             foreign: Vec::new(),
@@ -84,8 +87,9 @@ impl World {
 
     pub(super) fn start(&mut self, id: NodeId) {
         let (now, phase) = (self.now, self.below(HEARTBEAT_MS));
+        let machine = Machine::new(id, now).with_timeout(self.timeout_ms);
         let node = self.node(id);
-        (node.machine, node.obstacle, node.is_paused) = (Some(Machine::new(id, now)), None, false);
+        (node.machine, node.obstacle, node.is_paused) = (Some(machine), None, false);
         node.heartbeat_at = now + phase;
     }
 
@@ -192,14 +196,14 @@ impl World {
     }
 
     fn run_node(&mut self, id: NodeId) {
-        let (now, node) = (self.now, self.nodes.get_mut(&id).unwrap());
+        let (now, timeout_ms, node) = (self.now, self.timeout_ms, self.nodes.get_mut(&id).unwrap());
         node.kernel.retain(|_, expires_at| now < *expires_at);
         let Some(machine) = node.machine.as_mut().filter(|_| !node.is_paused) else { return };
         let mut packets = Vec::new();
         if now >= node.tick_at {
             node.tick_at = now + TICK_MS;
             // A new announcer leaves the addresses of the killed one alone.
-            let is_stale = |ip: &IpAddr| node.kernel.get(ip).is_some_and(|until| *until > now + PAUSE_MS);
+            let is_stale = |ip: &IpAddr| node.kernel.get(ip).is_some_and(|until| *until > now + timeout_ms);
             let obstacle = |ip: &IpAddr| node.obstacle.or(is_stale(ip).then_some(Obstacle::Configured));
             let addresses = self.ips.iter().map(|ip| (*ip, obstacle(ip))).collect();
             for (ip, step) in machine.steps() {
@@ -215,8 +219,8 @@ impl World {
             }
             let held_before = |ip: &IpAddr| before.entries.get(ip).is_some_and(|entry| entry.role.holds());
             self.takes.extend(machine.held_by(id).filter(|ip| !held_before(ip)).map(|ip| (ip, id)));
-            node.kernel.retain(|_, until| *until > now + PAUSE_MS);
-            node.kernel.extend(machine.held_by(id).map(|ip| (ip, now + PAUSE_MS)));
+            node.kernel.retain(|_, until| *until > now + timeout_ms);
+            node.kernel.extend(machine.held_by(id).map(|ip| (ip, now + timeout_ms)));
         }
         let report = (now >= node.heartbeat_at).then(|| machine.report().clone());
         if report.is_some() {
