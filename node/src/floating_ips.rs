@@ -20,13 +20,15 @@ use prometheus::{IntGaugeVec, Opts};
 use socket2::SockRef;
 use tokio::{sync::watch, task::JoinSet};
 
-use self::announcer_client::AnnouncerClient;
+use self::{announcer_client::AnnouncerClient, connections::Ages};
 use crate::{
     cluster::member::Member,
     node::{Node, Phase},
 };
 
 const TICK: Duration = Duration::from_millis(TICK_MS);
+/// The time between two searches for long requests.
+const LONG_SEARCH_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The outputs of the task, which outlive its restart after a panic.
 pub(crate) struct Outputs {
@@ -89,6 +91,8 @@ struct Driver<'a> {
     ports: Vec<u16>,
     /// The running search for open connections. It returns its start, and the addresses without any.
     search: JoinSet<(u64, BTreeSet<IpAddr>)>,
+    /// The running search for long requests. It returns the addresses that have any.
+    long_search: JoinSet<(Ages, BTreeSet<IpAddr>)>,
 }
 
 impl<'a> Driver<'a> {
@@ -110,6 +114,7 @@ impl<'a> Driver<'a> {
             ],
             ports: listeners.iter().map(|(address, _)| address.port()).collect(),
             search: JoinSet::new(),
+            long_search: JoinSet::new(),
         }
     }
 
@@ -157,6 +162,7 @@ impl<'a> Driver<'a> {
         let hold: BTreeSet<IpAddr> = held.map(|(ip, _)| *ip).collect();
         let is_leaving = report.entries.values().any(|entry| matches!(entry.role, Role::Leaving(_)));
         self.outputs.is_handed_over.send_replace(hold.is_empty() || is_draining && !is_leaving);
+        self.wait_for_long_requests(steps.values().any(|step| *step == HandoverStep::Notify));
         self.follow_steps(steps, &hold);
         let (probe, announce) = (packets_of(Packet::Probe), packets_of(Packet::Announcement));
         self.announcer.update(Update { watch, hold, probe, announce, timeout: node.settings.takeover_after });
@@ -177,6 +183,28 @@ impl<'a> Driver<'a> {
         }
         let before = machine.report().clone();
         (machine.tick(inputs, now_ms), before, machine.report().clone(), machine.steps())
+    }
+
+    /// Reports long requests to the state machine while a handover is in its first step. Each response
+    /// closes its connection then, so an old connection is idle or has a long request.
+    fn wait_for_long_requests(&mut self, is_notifying: bool) {
+        let (now_ms, finished) = (self.node.floating.now_ms(), self.long_search.try_join_next());
+        if !is_notifying || !self.long_search.is_empty() {
+            return;
+        }
+        let (mut ages, long) = finished.and_then(Result::ok).unwrap_or_default();
+        if let Some(machine) = &mut *self.node.floating.machine.lock() {
+            long.into_iter().for_each(|ip| machine.record_long_request(ip, now_ms));
+        }
+        let ports = self.ports.clone();
+        self.long_search.spawn(async move {
+            tokio::time::sleep(LONG_SEARCH_INTERVAL).await;
+            let search = move || {
+                let long = ages.find_long(&ports, now_ms);
+                (ages, long)
+            };
+            tokio::task::spawn_blocking(search).await.unwrap_or_default()
+        });
     }
 
     /// Applies the steps of the handovers to the data plane and its listeners.

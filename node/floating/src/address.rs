@@ -279,6 +279,13 @@ impl Address {
         }
     }
 
+    /// Postpones a handover that only spreads the addresses.
+    pub(crate) fn record_long_request(&mut self, now: u64) {
+        if let (State::Held(hold), None) = (&mut self.state, self.obstacle) {
+            hold.postpone(now);
+        }
+    }
+
     /// Returns the entry for this node's report.
     pub(crate) fn entry(&self, peers: &Peers) -> Entry {
         let (role, claim) = match (&self.state, peers.holder(self.ip)) {

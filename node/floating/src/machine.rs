@@ -71,6 +71,13 @@ impl Machine {
         }
     }
 
+    /// Records that a handover of `ip` would cut a request. Spreading waits for up to a minute.
+    pub fn record_long_request(&mut self, ip: IpAddr, now: u64) {
+        if let Some(address) = self.addresses.get_mut(&ip) {
+            address.record_long_request(now);
+        }
+    }
+
     /// Sets the nodes that reach more targets than this node. They get its addresses if they can
     /// hold them.
     pub fn set_better_nodes(&mut self, nodes: Vec<NodeId>) {

@@ -207,3 +207,21 @@ fn a_longer_timeout_outlasts_a_pause_and_lost_frames() {
         assert!(takeover_ms(&mut world, ip, holder) <= 5_200);
     }
 }
+
+#[test]
+fn spreading_waits_for_long_requests_within_a_bound_and_a_stop_does_not() {
+    for (has_long_request, obstacle, limit_ms) in
+        [(false, None, 2_000), (true, Some(Obstacle::Stopping), 2_000), (true, None, 45_000)]
+    {
+        let mut world = World::new(1, 2, 2, 2);
+        world.kill(2);
+        world.run(5_000);
+        world.node(1).has_long_request = true;
+        world.start(2);
+        world.run(30_000);
+        assert_eq!(world.loads(), [0, 2]);
+        let node = world.node(1);
+        (node.has_long_request, node.obstacle) = (has_long_request, obstacle);
+        assert!(world.run_until(|world| world.takes.iter().any(|(_, id)| *id == 2)) <= limit_ms);
+    }
+}

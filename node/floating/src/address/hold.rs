@@ -17,6 +17,8 @@ const END_MIN_MS: u64 = DRAIN_AT_MS + 250;
 const CLOSE_AT_MS: u64 = DRAIN_AT_MS + 2_500;
 /// The latest end of a handover. Clients repeat a dropped SYN after 1 s and after 3 s.
 const END_MAX_MS: u64 = CLOSE_AT_MS + 200;
+/// How long a handover may be postponed.
+const POSTPONED_MAX_MS: u64 = 60_000;
 
 /// What a node does with its connections to an address. A handover must end without open
 /// connections, because the next holder would reset them.
@@ -33,7 +35,9 @@ pub enum HandoverStep {
 #[derive(Debug)]
 struct Handover {
     successor: NodeId,
+    /// The start of the steps. Postponing moves it.
     since: u64,
+    postponed_ms: u64,
     is_drained: bool,
 }
 
@@ -97,9 +101,22 @@ impl Hold {
 
     /// Starts a handover, or changes its successor. `None` cancels it.
     pub(super) fn set_successor(&mut self, successor: Option<NodeId>, now: u64) {
-        let (since, is_drained) =
-            self.handover.take().map_or((now, false), |old| (old.since, old.is_drained));
-        self.handover = successor.map(|successor| Handover { successor, since, is_drained });
+        let old = self.handover.take();
+        self.handover = successor.map(|successor| match old {
+            Some(old) => Handover { successor, ..old },
+            None => Handover { successor, since: now, postponed_ms: 0, is_drained: false },
+        });
+    }
+
+    /// Starts [`HandoverStep::Notify`] again, unless that step has ended.
+    pub(super) fn postpone(&mut self, now: u64) {
+        if let Some(handover) = &mut self.handover
+            && (handover.since..handover.since + DRAIN_AT_MS).contains(&now)
+            && handover.postponed_ms < POSTPONED_MAX_MS
+        {
+            handover.postponed_ms += now - handover.since;
+            handover.since = now;
+        }
     }
 
     pub(super) fn record_drained(&mut self, now: u64) {

@@ -22,6 +22,8 @@ pub(super) struct Node {
     pub(super) is_unplugged: bool,
     /// True if connections stay open during a handover.
     pub(super) is_busy: bool,
+    /// True if each address has a request that a handover would cut.
+    pub(super) has_long_request: bool,
     /// The addresses in the kernel, and when each expires.
     kernel: BTreeMap<IpAddr, u64>,
     tick_at: u64,
@@ -207,6 +209,9 @@ impl World {
             let obstacle = |ip: &IpAddr| node.obstacle.or(is_stale(ip).then_some(Obstacle::Configured));
             let addresses = self.ips.iter().map(|ip| (*ip, obstacle(ip))).collect();
             for (ip, step) in machine.steps() {
+                if node.has_long_request {
+                    machine.record_long_request(ip, now);
+                }
                 if step == HandoverStep::Drain && !node.is_busy {
                     machine.record_drained(ip, now);
                 }
