@@ -1,4 +1,4 @@
-//! Decides which time this node uses, from the clocks of all members (docs/adr/0096).
+//! Decides which time this node uses, from the clocks of the voters (docs/adr/0096, 0140).
 
 use std::{
     collections::BTreeMap,
@@ -47,7 +47,7 @@ pub(crate) struct Clocks {
     pub(crate) is_compared: bool,
     /// How often the time of this process has changed by more than [`TOLERANCE_MS`].
     pub(crate) steps: u32,
-    /// True if most answering members agree with the time, and at least two.
+    /// True if most answering voters agree with the time, and at least two.
     pub(crate) is_confirmed: bool,
     /// True if the time has run for an hour without a step, and is confirmed or undisputed. Old
     /// data is deleted only then.
@@ -67,8 +67,10 @@ pub(crate) struct Readings {
     pub(crate) own_ms: i64,
     /// The system clocks of the members that have answered.
     pub(crate) others: ClockOffsets,
-    /// True if the cluster has no other member.
-    pub(crate) is_alone: bool,
+    /// True if this node has a vote.
+    pub(crate) is_voter: bool,
+    /// True if the cluster has only one voter. All nodes then follow its clock.
+    pub(crate) has_one_voter: bool,
 }
 
 /// The clock that the time of this process must follow.
@@ -95,13 +97,16 @@ impl Timekeeper {
 
     /// Returns which clock to follow from now on, and how far it can be trusted.
     pub(crate) fn decide(&mut self, readings: &Readings, now: Instant) -> (Source, Clocks) {
-        let Readings { own_ms, ref others, is_alone } = *readings;
-        let majority_ms = majority(others.values().copied().chain([own_ms]).collect());
+        let Readings { own_ms, ref others, is_voter, has_one_voter } = *readings;
+        // The clock of a follower may confirm that of a single voter. It outvotes nobody.
+        let own = (is_voter || others.len() < 2).then_some(own_ms);
+        let majority_ms = majority(others.values().copied().chain(own).collect());
+        let only_voter_ms = if is_voter { own } else { others.values().next().copied() };
         let is_supported = others.values().any(|ms| agree(*ms, 0));
-        let source = match majority_ms {
+        let source = match only_voter_ms.filter(|_| has_one_voter).or(majority_ms) {
             Some(ms) if agree(ms, own_ms) => Source::System,
             Some(ms) => Source::Running(if ms.unsigned_abs() > NOISE_MS { ms } else { 0 }),
-            None if is_alone || agree(own_ms, 0) => Source::System,
+            None if agree(own_ms, 0) => Source::System,
             None if is_supported || now < self.supported_at + HOLD => Source::Running(0),
             None => Source::System,
         };
@@ -147,7 +152,25 @@ mod tests {
     const HOUR_MS: i64 = 3_600_000;
 
     fn readings(own_ms: i64, others: &[i64]) -> Readings {
-        Readings { own_ms, others: (2..).map(NodeId).zip(others.iter().copied()).collect(), is_alone: false }
+        let others = (2..).map(NodeId).zip(others.iter().copied()).collect();
+        Readings { own_ms, others, is_voter: true, has_one_voter: false }
+    }
+
+    #[test]
+    fn the_clock_of_a_follower_outvotes_no_voter() {
+        for (is_voter, has_one_voter, others, expected, is_confirmed) in [
+            (false, false, &[HOUR_MS, HOUR_MS, 0][..], Source::Running(HOUR_MS), true),
+            (false, true, &[HOUR_MS], Source::Running(HOUR_MS), false),
+            (true, true, &[HOUR_MS], Source::System, false),
+            (true, true, &[0], Source::System, true),
+            // The other voters are down, so this one may be wrong.
+            (false, false, &[HOUR_MS], Source::System, false),
+        ] {
+            let (now, readings) =
+                (Instant::now(), Readings { is_voter, has_one_voter, ..readings(0, others) });
+            let (source, clocks) = Timekeeper::new(now).decide(&readings, now);
+            assert_eq!((source, clocks.is_confirmed), (expected, is_confirmed), "{is_voter} {others:?}");
+        }
     }
 
     #[test]
@@ -179,7 +202,7 @@ mod tests {
         let (mut keeper, jumped) = (Timekeeper::new(now), readings(HOUR_MS, &[]));
         assert_eq!(keeper.decide(&jumped, now + HOLD / 2).0, Source::Running(0));
         assert_eq!(keeper.decide(&jumped, now + HOLD).0, Source::System);
-        let alone = Readings { is_alone: true, ..jumped };
+        let alone = Readings { has_one_voter: true, ..jumped };
         assert_eq!(Timekeeper::new(now).decide(&alone, now).0, Source::System);
     }
 

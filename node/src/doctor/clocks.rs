@@ -1,4 +1,4 @@
-//! Checks whether the clocks of the members agree.
+//! Checks whether this node's clock agrees with those of the voters.
 
 use model::api::{FoundProblem, ProblemKind};
 
@@ -6,19 +6,36 @@ use super::CheckContext;
 use crate::tasks::clocks::OFFSET_MAX_MS;
 
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let (me, voters) = (visit.member.identity.node_id, visit.member.consensus.status().voters);
     let offsets = visit.node.clocks.borrow().offsets.clone();
-    let differing = offsets.into_iter().filter(|(_, ahead_ms)| ahead_ms.unsigned_abs() > OFFSET_MAX_MS);
-    let found = differing.map(|(id, ahead_ms)| {
-        let word = if ahead_ms > 0 { "ahead of" } else { "behind" };
-        let seconds = ahead_ms.unsigned_abs() / 1_000;
-        let (name, own) = (visit.member.name_of(id), visit.member.name_of(visit.member.identity.node_id));
-        FoundProblem::new(
-            ProblemKind::ClockOff,
-            id,
-            format!("the clock of node {name} is {seconds} s {word} that of node {own}"),
-            "nodes use the time of most clocks; without such a majority, limits and expiry dates are wrong",
-            "synchronize the clocks, for example with NTP",
-        )
-    });
-    found.collect()
+    let offsets_ms: Vec<i64> = voters.iter().filter_map(|id| offsets.get(id).copied()).collect();
+    let Some(behind_ms) = offset_of_most(&offsets_ms) else { return Vec::new() };
+    let word = if behind_ms > 0 { "behind" } else { "ahead of" };
+    let (name, seconds) = (visit.member.name_of(me), behind_ms.unsigned_abs() / 1_000);
+    vec![FoundProblem::new(
+        ProblemKind::ClockOff,
+        me,
+        format!("the clock of node {name} is {seconds} s {word} the clocks of most voters"),
+        "nodes use the time of most voters; without such a majority, limits and expiry dates are wrong",
+        "synchronize the clocks, for example with NTP",
+    )]
+}
+
+/// Returns the smallest offset above the tolerance, if most offsets are above it.
+fn offset_of_most(offsets_ms: &[i64]) -> Option<i64> {
+    let differing = offsets_ms.iter().copied().filter(|ms| ms.unsigned_abs() > OFFSET_MAX_MS);
+    let is_outvoted = 2 * differing.clone().count() > offsets_ms.len();
+    differing.min_by_key(|ms| ms.unsigned_abs()).filter(|_| is_outvoted)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_clock_that_differs_from_most_voters_is_blamed() {
+        assert_eq!(offset_of_most(&[]), None);
+        assert_eq!(offset_of_most(&[10, 9_000]), None);
+        assert_eq!(offset_of_most(&[-9_000, 10, -9_010]), Some(-9_000));
+    }
 }

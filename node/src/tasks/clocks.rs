@@ -1,4 +1,4 @@
-//! Compares the members' clocks, and keeps the time of this process with most of them.
+//! Reads the voters' clocks, and keeps the time of this process with most of them.
 
 use std::{
     collections::BTreeSet,
@@ -52,8 +52,7 @@ pub(crate) async fn keep_time(member: Arc<Member>, clocks: watch::Sender<Clocks>
     let (mut keeper, mut reported) = (Timekeeper::new(Instant::now()), BTreeSet::new());
     let mut before_last_step = Vec::new();
     loop {
-        let is_first = !clocks.borrow().is_compared;
-        let readings = read_clocks(&member, is_first).await;
+        let readings = read_clocks(&member).await;
         let (source, compared) = keeper.decide(&readings, Instant::now());
         // The system clock may have jumped again since it was read, so only move by the reading.
         let step_ms = match source {
@@ -86,13 +85,13 @@ pub(crate) async fn keep_time(member: Arc<Member>, clocks: watch::Sender<Clocks>
     }
 }
 
-async fn read_clocks(member: &Member, is_first: bool) -> Readings {
-    let (cluster, me) = (member.consensus.cluster().borrow().clone(), member.identity.node_id);
-    // Members that a starting node remembers as stopped may be running again.
-    let members: Vec<NodeId> = match is_first {
-        true => cluster.nodes.keys().copied().filter(|node| *node != me).collect(),
-        false => others(&cluster, me),
-    };
+async fn read_clocks(member: &Member) -> Readings {
+    let (voters, me) = (member.consensus.status().voters, member.identity.node_id);
+    let mut members: Vec<NodeId> = voters.iter().copied().filter(|node| *node != me).collect();
+    if voters == [me] {
+        // Data is deleted by its age only if a second clock confirms the time.
+        members.extend(others(&member.consensus.cluster().borrow(), me).first());
+    }
     let read = |node: NodeId| async move {
         let asked_ms = clock::unix_ms();
         let answer = member.ask_one(node, &GetClock, ANSWER_TIMEOUT).await.ok()?;
@@ -105,7 +104,8 @@ async fn read_clocks(member: &Member, is_first: bool) -> Readings {
     Readings {
         own_ms: system_clock_ahead_ms(),
         others: answers.into_iter().flatten().collect(),
-        is_alone: cluster.nodes.len() <= 1,
+        is_voter: voters.contains(&me),
+        has_one_voter: voters.len() == 1,
     }
 }
 
