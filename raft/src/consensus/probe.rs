@@ -30,14 +30,19 @@ impl Consensus {
         detail: ProbeDetail,
         lost: Option<LogId>,
     ) -> Result<ProbeReply, Status> {
+        let lost = lost.as_ref().map(wire::log_id_message);
+        self.send_probe(node, ProbeRequest { detail: detail.into(), lost, ..ProbeRequest::default() }).await
+    }
+
+    /// Like [`Self::probe`]. Adds the fields that all probes have to `request`.
+    pub(super) async fn send_probe(&self, node: NodeId, request: ProbeRequest) -> Result<ProbeReply, Status> {
         let mut client = self.client(node).map_err(|error| Status::unavailable(error.to_string()))?;
         let request = ProbeRequest {
             header: Some(self.header(node)),
-            detail: detail.into(),
             address: self.identity().address.clone(),
             feature_level: self.inner.levels.own(),
             health: Some(self.own_report().into()),
-            lost: lost.as_ref().map(wire::log_id_message),
+            ..request
         };
         let reply = Box::pin(client.probe(request)).await?.into_inner();
         self.inner.levels.set(node, reply.feature_level);
@@ -68,12 +73,13 @@ impl Consensus {
             if detail == ProbeDetail::LeaderState { Some(self.leader_state(from).await?) } else { None };
         let follower =
             |(NodeId(node_id), silent): (_, Option<_>)| Follower { node_id, silent_ms: silent.map(millis) };
-        let followers = self.own_followers().map(|all| all.into_iter().map(follower).collect());
+        let followers = self.own_followers().filter(|_| detail != ProbeDetail::Members);
+        let followers = followers.map(|all| all.into_iter().map(follower).collect());
         Ok(ProbeReply {
             feature_level: self.inner.levels.own(),
             health: Some(self.own_report().into()),
             followers: followers.map(|followers| proto::Followers { followers }),
-            members: (detail == ProbeDetail::Members).then(|| self.list_members()),
+            members: (detail == ProbeDetail::Members).then(|| self.list_members(&request.members_digest)),
             leader_state,
         })
     }

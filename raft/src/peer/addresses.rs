@@ -45,7 +45,7 @@ struct ReportedAddresses {
 }
 
 impl Addresses {
-    /// Stores the addresses in the replicated list of members.
+    /// Stores the addresses in the replicated list that another member may have taken.
     pub(crate) fn set_listed(&self, addresses: Vec<String>) {
         self.0.lock().listed = addresses;
     }

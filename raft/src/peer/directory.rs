@@ -295,7 +295,10 @@ impl Directory {
         let named = trusted.iter().flat_map(|answer| answer.members.iter().chain(&answer.leaving));
         let unknown = named
             .filter(|(node, _)| !cluster.nodes.contains_key(node) && !cluster.leaving.contains_key(node));
+        // Most answers name the same nodes, and each check reads all answers.
+        let unknown: BTreeSet<_> = unknown.collect();
         let new: BTreeMap<_, _> = unknown
+            .into_iter()
             .filter_map(|(node, key)| Some((*node, announced_by_most(&trusted, *node, key)?)))
             .collect();
         // In a cluster that scales, all members may be new to a node that was down.

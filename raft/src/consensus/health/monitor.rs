@@ -107,7 +107,11 @@ impl Monitor<'_> {
             || position.applied < before.committed
             || position.installed < before.revision;
         if (fault.is_some() || has_changed || is_slow || may_lag) && !consensus.was_removed_itself() {
-            let members = status.voters.into_iter().chain(status.learners);
+            // All members show a fault. Without a quorum, only followers may have the newer config.
+            let needs_all = fault.is_some() || has_changed || (lags && !status.quorum);
+            let cluster = consensus.cluster().borrow().clone();
+            let followers = status.learners.into_iter().filter(|id| needs_all && !cluster.is_stopped(*id));
+            let members = status.voters.into_iter().chain(followers);
             return members.filter(|node| *node != consensus.identity().node_id).collect();
         }
         self.rollbacks.lost.keys().copied().collect()

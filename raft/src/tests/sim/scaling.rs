@@ -5,7 +5,7 @@ use std::time::Duration;
 use model::{NodeId, cluster::ClusterChange};
 use tokio::time::{sleep, timeout};
 
-use super::{disk::End, group::Group, runtime::seed};
+use super::{disk::End, group::Group, net::Uplink, runtime::seed};
 use crate::Settings;
 
 /// The simulated time in which a cluster must reach an expected state.
@@ -173,4 +173,31 @@ fn a_site_may_lose_first_its_link_and_then_its_power() {
             group.net.close();
         });
     }
+}
+
+/// Returns the bytes that a node receives in a minute.
+async fn bytes_per_minute(group: &Group, id: NodeId) -> u64 {
+    group.net.set_uplink(id, Uplink { bytes_per_s: 1 << 30, round_trip_ms: 0 });
+    sleep(Duration::from_secs(60)).await;
+    group.net.bytes_to(id)
+}
+
+#[test]
+fn the_traffic_of_a_follower_does_not_grow_with_the_cluster() {
+    let measure = async |nodes: usize| {
+        let group = form(nodes, 3).await;
+        let voters = voters(&group);
+        let follower = group.ids().into_iter().find(|id| !voters.contains(id)).unwrap();
+        sleep(Duration::from_secs(20)).await;
+        let idle = bytes_per_minute(&group, follower).await;
+        group.end(voters[0], End::Kill);
+        group.end(voters[1], End::Kill);
+        let without_quorum = bytes_per_minute(&group, follower).await;
+        group.net.close();
+        (idle, without_quorum)
+    };
+    simulate(5, async {
+        let (small, large) = (Box::pin(measure(6)).await, Box::pin(measure(15)).await);
+        assert!(2 * large.0 < 3 * small.0 && 2 * large.1 < 3 * small.1, "{small:?} {large:?}");
+    });
 }
