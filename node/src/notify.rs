@@ -45,6 +45,8 @@ const STORE_INTERVAL: Duration = Duration::from_secs(1);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of other nodes that repeat a request without a response.
 const RELAYS_MAX: usize = 2;
+/// How many members are asked at once whether they can send. Usually the first one can.
+const ASKED_AT_ONCE: usize = 3;
 /// The maximum delay that a receiver's `Retry-After` can cause.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(900);
 /// The maximum age of a revert that is reported.
@@ -229,10 +231,16 @@ impl Sender {
 async fn is_sender(member: &Member) -> bool {
     let me = member.identity.node_id;
     let others = member::others(&member.consensus.cluster().borrow(), me);
-    let asking = others.into_iter().filter(|id| *id < me).map(|id| async move {
+    let can_send = |id: NodeId| async move {
         member.ask_one(id, &CanSend, ANSWER_TIMEOUT).await.unwrap_or_else(|_| is_heard(member, id))
-    });
-    !join_all(asking).await.contains(&true)
+    };
+    let lower: Vec<NodeId> = others.into_iter().filter(|id| *id < me).collect();
+    for ids in lower.chunks(ASKED_AT_ONCE) {
+        if join_all(ids.iter().copied().map(can_send)).await.contains(&true) {
+            return false;
+        }
+    }
+    true
 }
 
 fn is_heard(member: &Member, id: NodeId) -> bool {
