@@ -25,6 +25,7 @@ pub(crate) mod service;
 mod settings;
 mod shutdown;
 mod status;
+mod stopped;
 mod unconfirmed;
 mod voters;
 
@@ -102,6 +103,7 @@ struct Inner {
     directory: Directory,
     addresses: Addresses,
     levels: Levels,
+    callers: stopped::Callers,
     health: health::Health,
     /// On the leader: the stopped members that may exit, because no change of the voters is due.
     dismissed: watch::Sender<BTreeSet<NodeId>>,
@@ -147,7 +149,13 @@ impl Consensus {
         let peers = Peers::new(identity.clone(), dial);
         let (state_machine, log) = (storage.state_machine.clone(), storage.log.clone());
         let cutoff = compaction::Cutoff::default();
-        let network = network::Network { peers: peers.clone(), cutoff: cutoff.clone() };
+        let (cluster, callers) = (state_machine.cluster(), stopped::Callers::default());
+        let network = network::Network {
+            peers: peers.clone(),
+            cutoff: cutoff.clone(),
+            cluster,
+            callers: callers.clone(),
+        };
         let raft = Raft::new(identity.node_id.0, config, network, storage.log, storage.state_machine)
             .await
             .map_err(|error| Error::Fatal(error.to_string()))?;
@@ -183,6 +191,7 @@ impl Consensus {
             directory,
             addresses,
             levels,
+            callers,
             health: health::Health::new(storage.disk, storage.syncer),
             dismissed: watch::Sender::default(),
         };

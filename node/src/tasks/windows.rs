@@ -69,7 +69,10 @@ async fn learn_twice(member: &Member, node: NodeId, has_answered: bool) {
 async fn learn_from(member: &Member, node: NodeId) {
     let is_member = || member.consensus.cluster().borrow().nodes.contains_key(&node);
     for attempt in (0..u32::MAX).take_while(|_| is_member()) {
-        if ask(member, node).await {
+        // Without a quorum, a member can't announce that it has started again.
+        let is_stopped =
+            member.consensus.status().quorum && member.consensus.cluster().borrow().is_stopped(node);
+        if !is_stopped && ask(member, node).await {
             return member.limits.has_caught_up.store(true, Relaxed);
         }
         sleep(BACKOFF.jittered_delay(attempt)).await;

@@ -1,12 +1,12 @@
 //! Sends the messages of openraft to other members as gRPC calls.
 
-use std::{future::Future, time::Duration};
+use std::{future::Future, sync::Arc, time::Duration};
 
 use cluster_proto::{
     MESSAGE_BYTES_MAX, REPLY_BYTES_MAX,
     raft::{self as proto, append_reply::Outcome, raft_client::RaftClient},
 };
-use model::NodeId;
+use model::{NodeId, cluster::Cluster};
 use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{RPCOption, RaftNetworkFactory, v2::RaftNetworkV2},
@@ -16,10 +16,15 @@ use openraft::{
     },
     type_config::alias::SnapshotOf,
 };
+use tokio::sync::watch;
 use tonic::{Response, Status};
 
 use crate::{
-    consensus::{compaction::Cutoff, outgoing},
+    consensus::{
+        compaction::Cutoff,
+        outgoing,
+        stopped::{Callers, Pause},
+    },
     peer::{
         dial::Channel,
         peers::Peers,
@@ -43,12 +48,15 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) struct Network {
     pub(super) peers: Peers,
     pub(super) cutoff: Cutoff,
+    pub(super) cluster: watch::Receiver<Arc<Cluster>>,
+    pub(super) callers: Callers,
 }
 
 /// Sends messages to one member.
 pub(crate) struct Link {
     peers: Peers,
     cutoff: Cutoff,
+    pause: Pause,
     to: NodeId,
     address: String,
 }
@@ -60,6 +68,7 @@ impl RaftNetworkFactory<Types> for Network {
         Link {
             peers: self.peers.clone(),
             cutoff: self.cutoff.clone(),
+            pause: Pause::new(self.cluster.clone(), &self.callers),
             to: NodeId(target),
             address: node.address.clone(),
         }
@@ -153,6 +162,7 @@ impl RaftNetworkV2<Types> for Link {
                 "the snapshot is smaller than the missing entries",
             )));
         }
+        self.pause.wait(self.to).await.map_err(unreachable)?;
         // The log limits the bytes of one batch.
         let entries: Vec<_> = rpc.entries.iter().map(wire::entry).collect();
         let bytes: usize = entries.iter().map(prost::Message::encoded_len).sum();
@@ -201,6 +211,7 @@ impl RaftNetworkV2<Types> for Link {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        self.pause.wait(self.to).await.map_err(unreachable)?;
         let sending = outgoing::send_snapshot(self.uploader(&vote)?, vote, snapshot);
         let reply = tokio::select! {
             biased;

@@ -12,7 +12,7 @@ use openraft::{Instant as _, async_runtime::WatchReceiver};
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::Consensus;
+use super::{Consensus, stopped};
 use crate::{
     peer::directory::PeerCertificate,
     state::{types::LogId, wire},
@@ -67,6 +67,8 @@ impl Consensus {
             let health = request.health.unwrap_or_default().into();
             self.receive_report(from, health, request.lost.map(wire::read_log_id))?;
         }
+        let is_stopped = self.cluster().borrow().is_stopped(from);
+        stopped::record_call(&self.inner.callers, from, is_stopped);
         self.inner.addresses.set_own(from, &request.address);
         self.inner.levels.set(from, request.feature_level);
         let leader_state =

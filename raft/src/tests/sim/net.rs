@@ -186,6 +186,12 @@ impl Net {
         let SimDial { node: from, public_key, alive, .. } = dial;
         let from = *from;
         let listener = self.state.lock().listeners.get(address).cloned();
+        // A refused connection is traffic too.
+        if let Some(dead) = listener.as_ref().filter(|listener| !listener.alive.load(Ordering::SeqCst))
+            && let Some(queue) = self.state.lock().incoming.get_mut(&dead.node)
+        {
+            queue.bytes += OVERHEAD_BYTES;
+        }
         let Some(listener) = listener.filter(|listener| listener.alive.load(Ordering::SeqCst)) else {
             let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
             return Err(CallError(Box::new(tonic::ConnectError(Box::new(refused)))));

@@ -201,3 +201,21 @@ fn the_traffic_of_a_follower_does_not_grow_with_the_cluster() {
         assert!(2 * large.0 < 3 * small.0 && 2 * large.1 < 3 * small.1, "{small:?} {large:?}");
     });
 }
+
+#[test]
+fn a_stopped_member_is_hardly_called_and_is_served_as_soon_as_it_starts() {
+    simulate(6, async {
+        let group = form(5, 3).await;
+        let voters = voters(&group);
+        let follower = group.ids().into_iter().find(|id| !voters.contains(id)).unwrap();
+        let running = bytes_per_minute(&group, follower).await;
+        group.shut_down(&[follower]).await;
+        sleep(Duration::from_secs(30)).await;
+        let stopped = bytes_per_minute(&group, follower).await;
+        assert!(10 * stopped < running, "{stopped} of {running} bytes");
+        group.start(follower).await;
+        sleep(Duration::from_secs(2)).await;
+        assert!(group.running().iter().all(|(_, process)| process.consensus.status().quorum));
+        group.net.close();
+    });
+}

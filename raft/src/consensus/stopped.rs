@@ -1,0 +1,58 @@
+//! Pauses the replication to members that have shut down gracefully (docs/adr/0140).
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use model::{NodeId, cluster::Cluster};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
+};
+
+/// A running member probes the voters more often than this. A shutdown takes less time.
+const SILENT_AFTER: Duration = Duration::from_secs(15);
+/// A stopped member is still called this often, because it may start and not know the leader.
+const CALL_INTERVAL: Duration = Duration::from_secs(10);
+/// How long one message waits for the member to start.
+const WAIT_MAX: Duration = Duration::from_secs(3);
+
+/// When each member last probed this node.
+pub(super) type Callers = watch::Sender<BTreeMap<NodeId, Instant>>;
+
+/// Records the probe of a member. If it is listed as stopped, its replication resumes.
+pub(super) fn record_call(callers: &Callers, from: NodeId, is_stopped: bool) {
+    callers.send_if_modified(|callers| {
+        callers.retain(|_, at| at.elapsed() < SILENT_AFTER);
+        callers.insert(from, Instant::now());
+        is_stopped
+    });
+}
+
+/// Holds back the messages to one member while it is stopped.
+pub(super) struct Pause {
+    cluster: watch::Receiver<Arc<Cluster>>,
+    callers: watch::Receiver<BTreeMap<NodeId, Instant>>,
+    created_at: Instant,
+    called_at: Instant,
+}
+
+impl Pause {
+    pub(super) fn new(cluster: watch::Receiver<Arc<Cluster>>, callers: &Callers) -> Self {
+        Self { cluster, callers: callers.subscribe(), created_at: Instant::now(), called_at: Instant::now() }
+    }
+
+    /// Waits until the member may be called. Fails if it stays stopped.
+    pub(super) async fn wait(&mut self, node: NodeId) -> Result<(), &'static str> {
+        let is_stopped = self.cluster.borrow().is_stopped(node);
+        // A new leader may have had no vote, so nobody has probed it yet.
+        if is_stopped && self.created_at.elapsed() >= SILENT_AFTER && self.called_at.elapsed() < CALL_INTERVAL
+        {
+            let calling =
+                self.callers.wait_for(|all| all.get(&node).is_some_and(|at| at.elapsed() < SILENT_AFTER));
+            if timeout(WAIT_MAX, calling).await.is_err() {
+                return Err("the member has stopped");
+            }
+        }
+        self.called_at = Instant::now();
+        Ok(())
+    }
+}
