@@ -41,4 +41,4 @@ pub const MESSAGE_BYTES_MAX: usize = 72 << 20;
 /// The maximum size of a question or an answer, in bytes.
 pub const QUESTION_BYTES_MAX: usize = 8 << 20;
 /// The maximum size of a reply between members, in bytes. Larger data is uploaded instead.
-pub const REPLY_BYTES_MAX: usize = 64 << 10;
+pub const REPLY_BYTES_MAX: usize = 128 << 10;

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// The maximum number of nodes in a cluster.
-pub const NODES_MAX: usize = 64;
+pub const NODES_MAX: usize = 256;
 /// The maximum number of join tokens, and also of admin tokens.
 pub const TOKENS_MAX: usize = 1_000;
 

@@ -402,7 +402,7 @@ impl Cluster {
             return refused(Code::Unauthenticated, "the join token is used up: make another");
         }
         if self.nodes.len() >= NODES_MAX {
-            return refused(Code::Exhausted, "the cluster already has 64 nodes, which is the maximum");
+            return refused(Code::Exhausted, "the cluster already has 256 nodes, which is the maximum");
         }
         if let Some(refusal) = self.check_address(&node.address, None) {
             return refusal;

@@ -265,11 +265,17 @@ fn only_an_evicted_member_may_join_again() {
 fn nodes_and_tokens_are_limited() {
     let mut cluster = formed();
     cluster.apply(&put_token("s", u32::MAX, 100), 2, 0);
-    for number in 1..u8::try_from(NODES_MAX).unwrap() {
+    for number in 1..=u8::try_from(NODES_MAX - 1).unwrap() {
         let outcome = cluster.apply(&admit("s", node(number, number)), u64::from(number) + 10, 0);
         assert_eq!(code(&outcome), None);
     }
-    assert_eq!(code(&cluster.apply(&admit("s", node(200, 200)), 200, 0)), Some(Code::Exhausted));
+    let extra = Node {
+        name: "extra".into(),
+        address: "10.0.1.1:7000".into(),
+        public_key: "extra".into(),
+        ..node(0, 0)
+    };
+    assert_eq!(code(&cluster.apply(&admit("s", extra), 400, 0)), Some(Code::Exhausted));
     for number in 1..TOKENS_MAX {
         assert_eq!(cluster.apply(&put_token(&number.to_string(), 1, 100), 500, 0), ClusterOutcome::Done);
     }

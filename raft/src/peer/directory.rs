@@ -478,7 +478,7 @@ mod tests {
     #[test]
     fn a_single_member_can_t_invent_others() {
         let directory = directory(PublicKeys::new());
-        let invented: Vec<(u64, &str)> = (0..100).map(|n| ((1 << 40) + n, "invented")).collect();
+        let invented: Vec<(u64, &str)> = (0..300).map(|n| ((1 << 40) + n, "invented")).collect();
         let (liar, honest) = (answer(4, 1 << 62, &invented), answer(5, 20, &[(5, "five")]));
         directory.update(&[liar.clone(), honest], 0);
         assert_eq!(directory.status(&certificate(1 << 40, "invented")), PeerStatus::Unknown);

@@ -16,6 +16,7 @@ use super::{
     guards::Observed,
     history::{Answer, Contents, History},
     runtime::{below, seed},
+    seeds::read_number,
 };
 use crate::{Consensus, Settings};
 
@@ -156,6 +157,8 @@ pub(super) fn simulate(number: u64, plant: Plant) -> RunResult {
     runtime.block_on(async {
         let simulation = Simulation::new(plant);
         let nodes = [1, 3, 3, 5, 6][usize::try_from(below(5)).unwrap_or_default()];
+        // Large clusters take too long for every test run.
+        let nodes = read_number("PHALANX_NODES").unwrap_or(nodes);
         Box::pin(simulation.run(nodes)).await;
         let group = &simulation.group;
         group.net.close();

@@ -27,7 +27,7 @@ fn run_without_violations(number: u64) -> RunResult {
     result
 }
 
-fn read_number(variable: &str) -> Option<u64> {
+pub(super) fn read_number(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} must be a number, but is {text:?}")))
 }
