@@ -15,6 +15,8 @@ const RESERVED: u64 = 200;
 const RESERVED_FROM_ADMIN: u64 = 100;
 /// Descriptors that the peer port can't use either. They are for storage.
 const RESERVED_FROM_PEERS: u64 = 50;
+/// More descriptors that only other nodes can use: a connection from and to each, and one for uploads.
+const RESERVED_FOR_MEMBERS: u64 = 3 * model::cluster::NODES_MAX as u64;
 /// Descriptors per client: one for its connection, and one for the connection to a target.
 const DESCRIPTORS_PER_CLIENT: u64 = 2;
 
@@ -55,12 +57,14 @@ impl Descriptors {
     fn divide(limit: u64) -> Self {
         // If the limit is very low, half of the descriptors are reserved.
         let end = |reserved: u64| limit - reserved.min(limit / 2);
+        // A low limit is too small for a large cluster anyway.
+        let members = if limit >= 8 * RESERVED_FOR_MEMBERS { RESERVED_FOR_MEMBERS } else { 0 };
         let fd = |end: u64| RawFd::try_from(end).unwrap_or(RawFd::MAX);
         let clients_max =
-            usize::try_from(end(RESERVED) / DESCRIPTORS_PER_CLIENT).unwrap_or(usize::MAX).max(1);
+            usize::try_from(end(RESERVED + members) / DESCRIPTORS_PER_CLIENT).unwrap_or(usize::MAX).max(1);
         Self {
-            proxy_end: fd(end(RESERVED)),
-            admin_end: fd(end(RESERVED_FROM_ADMIN)),
+            proxy_end: fd(end(RESERVED + members)),
+            admin_end: fd(end(RESERVED_FROM_ADMIN + members)),
             peer_end: fd(end(RESERVED_FROM_PEERS)),
             clients_max,
         }
@@ -77,7 +81,7 @@ impl Descriptors {
             tracing::warn!(
                 connections_max = self.clients_max,
                 wanted = connections_max,
-                "lowered connections_max: each client needs two file descriptors, and {RESERVED} are reserved for the cluster. \
+                "lowered connections_max: each client needs two file descriptors, and at least {RESERVED} are reserved for the cluster. \
                  Raise the limit of open files (ulimit -n, or LimitNOFILE of systemd) for more"
             );
         }
@@ -97,6 +101,7 @@ mod tests {
             Descriptors::divide(100),
             Descriptors { proxy_end: 50, admin_end: 50, peer_end: 50, clients_max: 25 }
         );
+        assert_eq!(Descriptors::divide(10_000).proxy_end, 9_032);
         let unlimited = Descriptors::divide(u64::MAX);
         assert_eq!((unlimited.proxy_end, unlimited.clamp_connections_max(65_536)), (RawFd::MAX, 65_536));
     }
