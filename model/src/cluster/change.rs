@@ -22,6 +22,7 @@ const EVICTED_MAX: usize = 1_024;
 /// A change of the [`Cluster`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[expect(clippy::large_enum_variant, reason = "changes of the cluster are rare")]
 pub enum ClusterChange {
     /// Form the cluster with its first node, admin token and gossip key.
     Form {

@@ -68,7 +68,7 @@ pub fn check_applied(catalog: &Catalog, config: &Config, after: &Config, change:
             }
             Kind::Route => {
                 if let Some(entry) = after.routes.get(name)
-                    && let Err(more) = install::compile_route(catalog, name, entry, &after)
+                    && let Err(more) = install::compile_route(catalog, name, entry, after)
                 {
                     violations.extend(more);
                 }
@@ -76,7 +76,7 @@ pub fn check_applied(catalog: &Catalog, config: &Config, after: &Config, change:
             Kind::Certificate => check_certificate(after, name, &mut violations),
             Kind::TcpRoute => {
                 if let Some(entry) = after.tcp_routes.get(name) {
-                    violations.extend(install::missing_upstreams(name, &entry.spec, &after));
+                    violations.extend(install::missing_upstreams(name, &entry.spec, after));
                 }
             }
             Kind::Schema => {
