@@ -36,6 +36,7 @@ pub use self::{
     openapi::*, operation::*, parameters::*, report::*, requests::*, rollouts::*, session::*, tap::*,
     targets::*, traffic::*, trial::*, waf::*,
 };
+pub use crate::event::Verb;
 use crate::{Kind, Name, NodeId, Revision, Violation, revocation::RevokedTokens};
 
 /// A list response that has only `items`.
@@ -184,21 +185,6 @@ pub struct Step {
     /// The fields after the write; missing for a deleted object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<Value>,
-}
-
-/// The kind of change to an object.
-#[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema, strum::Display,
-)]
-#[serde(rename_all = "snake_case")]
-#[strum(serialize_all = "snake_case")]
-pub enum Verb {
-    /// The object is created.
-    Create,
-    /// The object is changed.
-    Update,
-    /// The object is deleted.
-    Delete,
 }
 
 /// A request that issues an API key.

@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Kind, Name, Revision,
-    api::Verb,
     cluster::{ClusterChange, Role},
     orders::OrderChange,
     rollout::GuardReport,
@@ -28,6 +27,21 @@ pub enum Tool {
     Api,
     /// The cluster itself, for example when it reverts an unconfirmed change.
     Cluster,
+}
+
+/// The kind of change to an object.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema, strum::Display,
+)]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+pub enum Verb {
+    /// The object is created.
+    Create,
+    /// The object is changed.
+    Update,
+    /// The object is deleted.
+    Delete,
 }
 
 /// A request to the admin API, as seen by the receiving node.

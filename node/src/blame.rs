@@ -4,7 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use model::{Config, Dependencies, Kind, Name, PolicyCatalog, Revision, Route, config::StoredObject};
+use model::{
+    Config, Dependencies, Kind, Name, PolicyCatalog, Revision, Route, config::StoredObject, rollout::Reason,
+};
 use raft::{Difference, Past};
 use serde_json::Value;
 use traffic::{Harm, Symptom};
@@ -192,6 +194,16 @@ fn behaviour(kind: Kind, object: Option<&StoredObject>) -> Option<Value> {
         fields.remove("response");
     }
     Some(fields.into())
+}
+
+/// Returns the reason for a symptom, and its name in sentences.
+pub(crate) fn describe_symptom(symptom: Symptom) -> (Reason, &'static str) {
+    match symptom {
+        Symptom::Errors => (Reason::Errors, "errors"),
+        Symptom::ClientErrors => (Reason::ClientErrors, "client errors"),
+        Symptom::Redirects => (Reason::Redirects, "redirects"),
+        Symptom::Slow => (Reason::Slow, "slow responses"),
+    }
 }
 
 #[cfg(test)]

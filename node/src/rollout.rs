@@ -15,7 +15,7 @@ use base::clock;
 use model::{
     Config, Name, Revision,
     api::{CanaryStatus, OpenChange},
-    rollout::{Reason, ResponseCounts},
+    rollout::ResponseCounts,
 };
 use parking_lot::Mutex;
 use raft::Past;
@@ -136,16 +136,6 @@ pub(crate) async fn status(member: &Member) -> (Option<OpenChange>, Vec<CanarySt
 fn is_over(began: Instant, duration: Duration, from_s: u64, now_s: u64) -> bool {
     let is_judged = now_s >= from_s.saturating_add(JUDGED_MIN_S);
     began.elapsed() >= if is_judged { duration } else { duration + OVERTIME_MAX }
-}
-
-/// Returns the reason for a symptom, and its name in sentences.
-pub(crate) fn describe(symptom: Symptom) -> (Reason, &'static str) {
-    match symptom {
-        Symptom::Errors => (Reason::Errors, "errors"),
-        Symptom::ClientErrors => (Reason::ClientErrors, "client errors"),
-        Symptom::Redirects => (Reason::Redirects, "redirects"),
-        Symptom::Slow => (Reason::Slow, "slow responses"),
-    }
 }
 
 /// Says why harm decides nothing, as the end of a sentence. `others` names the side that is no better.

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
-use crate::Error;
-use crate::{Source, ValueOptions, folder, values::Values};
+use crate::{Error, Source, ValueOptions, folder, values::Values};
 
 /// The maximum number of reported problems. Each one costs a search for its line.
 const PROBLEMS_MAX: usize = 1_000;

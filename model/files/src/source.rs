@@ -6,8 +6,11 @@ use model::document::DOCUMENT_BYTES_MAX;
 use serde_json::Value;
 use yaml::{Outline, Tagged};
 
-use crate::Error;
-use crate::{read, values::TAGS};
+use crate::{Error, read};
+
+pub(crate) const VALUE_TAG: &str = "!value";
+/// The tags that refer to values.
+const TAGS: [&str; 2] = [VALUE_TAG, "!sub"];
 
 /// A file, or one document of a file with several.
 pub struct Source {

@@ -7,12 +7,10 @@ use model::document::DOCUMENT_BYTES_MAX;
 use serde_json::{Map, Value};
 use yaml::{Outline, Tagged};
 
-use crate::Error;
-use crate::Source;
-
-const VALUE_TAG: &str = "!value";
-/// The tags that refer to values.
-pub(crate) const TAGS: [&str; 2] = [VALUE_TAG, "!sub"];
+use crate::{
+    Error,
+    source::{Source, VALUE_TAG},
+};
 
 /// The options that supply values. The command must also have the option `file`.
 #[derive(Debug, Clone, Default, Args)]

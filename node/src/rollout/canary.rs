@@ -19,8 +19,8 @@ use tokio::{
 };
 use traffic::{Doubt, Trial, Variant};
 
-use super::{Finding, counts, describe, explain, is_over, trials::Reports, without_own_harm};
-use crate::{cluster::member::Member, doctor::percent, node::Node};
+use super::{Finding, counts, explain, is_over, trials::Reports, without_own_harm};
+use crate::{blame::describe_symptom, cluster::member::Member, doctor::percent, node::Node};
 
 /// Time limit for each step of a probe of a stable target, and the number of targets that are tried.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -145,7 +145,7 @@ fn judge(progress: &CanaryProgress, trial: &Trial, is_due: bool, now_s: u64) -> 
         None => None,
         Some(harm) => {
             let ((reason, symptom), share, usual) =
-                (describe(harm.symptom), percent(harm.share), percent(harm.usual));
+                (describe_symptom(harm.symptom), percent(harm.share), percent(harm.usual));
             let comparison = format!("it had {share} {symptom}, and the stable version {usual}");
             let Some(doubt) = &harm.doubt else {
                 let failed = CanaryProgress { failure: Some(reason), ..next };

@@ -21,7 +21,12 @@ use super::{
     trials::{LISTED_MAX, Phase, Reports, Rows},
     without_own_harm,
 };
-use crate::{blame::Change, cluster::member::Member, doctor::percent, node::Node};
+use crate::{
+    blame::{Change, describe_symptom},
+    cluster::member::Member,
+    doctor::percent,
+    node::Node,
+};
 
 /// A change is reverted if its first node does not answer for this time.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
@@ -101,7 +106,7 @@ impl PhaseWatch {
         let decision = match (harms.first().filter(|worst| worst.meaning == Meaning::Caused), fault) {
             (Some(RowHarm { harm, sentence, .. }), _) => Some(Decision::End(
                 Verdict::Reverted,
-                Some(super::describe(harm.symptom).0),
+                Some(describe_symptom(harm.symptom).0),
                 sentence.clone(),
             )),
             (None, Some(fault)) => Some(Decision::End(Verdict::Reverted, Some(Reason::Node), fault)),
@@ -255,7 +260,7 @@ fn describe_harm(routes: &[String], harm: &Harm, excuse: &str) -> String {
     let more = if routes.len() > NAMED_MAX { " and others" } else { "" };
     let consumer = harm.consumer.as_ref().map(|name| format!(" for consumer {name}")).unwrap_or_default();
     let (routes, symptom) =
-        (routes[..routes.len().min(NAMED_MAX)].join(", "), super::describe(harm.symptom).1);
+        (routes[..routes.len().min(NAMED_MAX)].join(", "), describe_symptom(harm.symptom).1);
     let (usual, share, but) =
         (percent(harm.usual), percent(harm.share), if excuse.is_empty() { "" } else { ", but " });
     format!("{symptom} of {routes}{more}{consumer} rose from {usual} to {share}{but}{excuse}")

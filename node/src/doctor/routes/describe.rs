@@ -12,7 +12,10 @@ use serde_json::Value;
 use traffic::{Failure, Harm, Symptom};
 
 use super::{Incident, Incidents};
-use crate::{blame::Change, doctor::list_names, rollout};
+use crate::{
+    blame::{Change, describe_symptom},
+    doctor::list_names,
+};
 
 /// A warning that was known this long before a regression does not explain it.
 const WARNING_AGE_MAX_MS: u64 = 30_000;
@@ -69,7 +72,7 @@ impl Incident {
             None => share,
         };
         Impact {
-            symptom: rollout::describe(regression.harm.symptom).0,
+            symptom: describe_symptom(regression.harm.symptom).0,
             usual: own_usual.unwrap_or(pooled),
             share: own(regression.harm.share),
             peak: own(regression.peak()),
