@@ -100,6 +100,7 @@ export type ClusterStatus = {
   feature_level: number;
   freeze?: ConfigFreeze;
   held_back_by?: Array<NodeId>;
+  is_busy?: boolean;
   is_electing?: boolean;
   leader: NodeId | null;
   leader_contact_ms: number | null;
@@ -111,6 +112,7 @@ export type ClusterStatus = {
   revision: Revision;
   term: number;
   tolerates: number;
+  tolerates_zone?: boolean;
   unconfirmed?: Revision;
 };
 
@@ -365,6 +367,7 @@ export type Impact = {
 export type JoinResult = {
   cluster_id: string;
   node_id: NodeId;
+  restarts: boolean;
   was_member: boolean;
 };
 
@@ -561,7 +564,7 @@ export type ProbeResult = {
   status: string;
 };
 
-export type ProblemKind = "NoQuorum" | "NodeDown" | "DiskFault" | "ConfigStuck" | "FileBroken" | "FloatingIpDown" | "NameUnresolved" | "TargetsOut" | "ProviderDown" | "ErrorsUp" | "CanaryFailed" | "CanaryWaits" | "LimitsCutOff" | "SinkBehind" | "CertificateEnds" | "BackupFailed" | "DiskFull" | "DiskSlow" | "FewFiles" | "ClockOff" | "SettingsDiffer" | "Other";
+export type ProblemKind = "NoQuorum" | "NodeDown" | "NodeCrashed" | "DiskFault" | "ConfigStuck" | "FileBroken" | "FloatingIpDown" | "FloatingIpAtRisk" | "NameUnresolved" | "TargetsOut" | "ProviderDown" | "ErrorsUp" | "CanaryFailed" | "CanaryWaits" | "LimitsCutOff" | "SinkBehind" | "CertificateEnds" | "FewVoters" | "BackupFailed" | "DiskFull" | "DiskSlow" | "FewFiles" | "ClockOff" | "SettingsDiffer" | "Other";
 
 export type ProblemReport = {
   checks: number;
