@@ -34,7 +34,9 @@ async fn remove_one(consensus: &Consensus, mut seen: FirstSeen, size: usize, aft
     let Some(followers) = consensus.followers(INTERVAL).await else { return seen };
     let cluster = consensus.cluster().borrow().clone();
     seen.retain(|id, _| followers.contains_key(id));
-    let voters = consensus.status().voters;
+    let answers =
+        |id: NodeId| followers.get(&id).copied().flatten().is_some_and(|silence| silence < 2 * INTERVAL);
+    let voters = needed_voters(&cluster, consensus.status().voters, answers);
     let members = followers.into_iter().filter(|(id, _)| is_spare(&cluster, &voters, *id));
     let silences = members.map(|(id, silence)| {
         let known_for = seen.entry(id).or_insert_with(Instant::now).elapsed();
@@ -48,8 +50,23 @@ async fn remove_one(consensus: &Consensus, mut seen: FirstSeen, size: usize, aft
     seen
 }
 
-/// True if the cluster tolerates the loss of as many nodes and zones without this member. A voter
-/// is never spare: it loses its vote first, if another member can take it.
+/// Returns the voters without those that have stopped, if a member that `answers` can take a vote.
+/// The last member of a zone keeps its vote until it is removed. A voter that is only silent is
+/// needed, because it may run behind a failed link.
+fn needed_voters(
+    cluster: &Cluster,
+    mut voters: Vec<NodeId>,
+    answers: impl Fn(NodeId) -> bool,
+) -> Vec<NodeId> {
+    let may_vote = |id: NodeId| cluster.nodes.get(&id).is_some_and(|node| !node.voting.never_votes);
+    if cluster.serving().any(|id| !voters.contains(&id) && may_vote(id) && answers(id)) {
+        voters.retain(|id| !cluster.is_stopped(*id));
+    }
+    voters
+}
+
+/// True if the cluster tolerates the loss of as many nodes and zones without this member. None of
+/// `voters` is spare: it loses its vote first, if another member can take it.
 pub(super) fn is_spare(cluster: &Cluster, voters: &[NodeId], id: NodeId) -> bool {
     let has_enough = cluster.possible_voters() > cluster.voters_max();
     !voters.contains(&id) && cluster.nodes.get(&id).is_some_and(|node| node.voting.never_votes || has_enough)
@@ -68,7 +85,7 @@ fn choose(
 
 #[cfg(test)]
 mod tests {
-    use model::cluster::Node;
+    use model::cluster::{Node, Presence};
 
     use super::*;
 
@@ -87,6 +104,20 @@ mod tests {
         assert_eq!(spare(3, &[1, 2, 3]), [4, 5]);
         assert_eq!(spare(3, &[1, 2]), [4, 5]);
         assert_eq!(spare(5, &[1, 2, 5]), [3, 4]);
+    }
+
+    #[test]
+    fn a_stopped_voter_is_needed_until_another_member_can_take_its_vote() {
+        let mut cluster = Cluster::default();
+        for id in 1..=5 {
+            let presence = if id == 3 { Presence::Stopped } else { Presence::Running };
+            let mut node = Node { presence, ..Node::default() };
+            node.voting.never_votes = id == 5;
+            cluster.nodes.insert(NodeId(id), node);
+        }
+        let voters = [1, 2, 3].map(NodeId);
+        assert_eq!(needed_voters(&cluster, voters.to_vec(), |id| id.0 != 4), voters);
+        assert_eq!(needed_voters(&cluster, voters.to_vec(), |id| id.0 == 4), [1, 2].map(NodeId));
     }
 
     #[test]
