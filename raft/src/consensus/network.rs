@@ -189,6 +189,7 @@ impl RaftNetworkV2<Types> for Link {
         // would receive the same entries again and again, and never acknowledge them.
         let timeout = if rpc.entries.is_empty() { REPLY_TIMEOUT } else { DISK_TIMEOUT };
         let reply = Self::call(timeout, self.client()?.append(request)).await?;
+        self.pause.record_answer();
         append_result(reply, rpc.prev_log_id, last)
     }
 

@@ -31,20 +31,28 @@ pub(super) fn record_call(callers: &Callers, from: NodeId, is_stopped: bool) {
 pub(super) struct Pause {
     cluster: watch::Receiver<Arc<Cluster>>,
     callers: watch::Receiver<BTreeMap<NodeId, Instant>>,
-    created_at: Instant,
+    /// When the member last answered, or else when the replication began.
+    answered_at: Instant,
     called_at: Instant,
 }
 
 impl Pause {
     pub(super) fn new(cluster: watch::Receiver<Arc<Cluster>>, callers: &Callers) -> Self {
-        Self { cluster, callers: callers.subscribe(), created_at: Instant::now(), called_at: Instant::now() }
+        Self { cluster, callers: callers.subscribe(), answered_at: Instant::now(), called_at: Instant::now() }
+    }
+
+    /// Records an answer of the member. It can't probe a leader that it does not know yet.
+    pub(super) fn record_answer(&mut self) {
+        self.answered_at = Instant::now();
     }
 
     /// Waits until the member may be called. Fails if it stays stopped.
     pub(super) async fn wait(&mut self, node: NodeId) -> Result<(), &'static str> {
         let is_stopped = self.cluster.borrow().is_stopped(node);
         // A new leader may have had no vote, so nobody has probed it yet.
-        if is_stopped && self.created_at.elapsed() >= SILENT_AFTER && self.called_at.elapsed() < CALL_INTERVAL
+        if is_stopped
+            && self.answered_at.elapsed() >= SILENT_AFTER
+            && self.called_at.elapsed() < CALL_INTERVAL
         {
             let calling =
                 self.callers.wait_for(|all| all.get(&node).is_some_and(|at| at.elapsed() < SILENT_AFTER));
@@ -54,5 +62,25 @@ impl Pause {
         }
         self.called_at = Instant::now();
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::cluster::{Node, Presence};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stopped_member_that_answers_is_served_without_a_probe() {
+        let (id, node) = (NodeId(2), Node { presence: Presence::Stopped, ..Node::default() });
+        let cluster = Cluster { nodes: BTreeMap::from([(id, node)]), ..Cluster::default() };
+        let (cluster, callers) = (watch::Sender::new(Arc::new(cluster)), Callers::default());
+        let mut pause = Pause::new(cluster.subscribe(), &callers);
+        tokio::time::advance(SILENT_AFTER).await;
+        assert!(pause.wait(id).await.is_ok());
+        assert!(pause.wait(id).await.is_err());
+        pause.record_answer();
+        assert!(pause.wait(id).await.is_ok());
     }
 }
