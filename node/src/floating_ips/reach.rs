@@ -1,7 +1,7 @@
 //! Judges whether other nodes would serve clients better, because they reach more targets (ADR 0142).
 //!
 //! Failed requests and health checks only start a comparison. The nodes' own TCP connections decide
-//! it, so clients can't influence the result.
+//! it. Clients can overload a target, so failed connections count only while no request succeeds.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,6 +31,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Time limit for another node to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// After a successful request, failed connections to its upstream are no evidence for this long.
+const SERVING_FOR: Duration = Duration::from_secs(3);
 /// The maximum number of upstreams in a round.
 const UPSTREAMS_MAX: usize = 32;
 /// The maximum number of targets that are tried for each upstream.
@@ -66,13 +68,18 @@ async fn probe(node: Arc<Node>, question: Probe) -> Result<Vec<Reach>, String> {
     for name in question.0.iter().take(UPSTREAMS_MAX) {
         let endpoints = plan.upstream(name).into_iter().flat_map(|upstream| upstream.endpoints.all());
         let addresses = endpoints.filter(|endpoint| endpoint.weight > 0).map(|endpoint| endpoint.address);
-        attempts.push(reach_any(addresses.take(TARGETS_MAX).collect()));
+        let served_ago = plan.upstream(name).and_then(|upstream| upstream.served_ago());
+        attempts.push(reach_any(addresses.take(TARGETS_MAX).collect(), served_ago));
     }
     Ok(join_all(attempts).await)
 }
 
-async fn reach_any(addresses: Vec<SocketAddr>) -> Reach {
-    join_all(addresses.into_iter().map(connect)).await.into_iter().flatten().max()
+/// `served_ago` is the time since the last successful request to the upstream.
+async fn reach_any(addresses: Vec<SocketAddr>, served_ago: Option<Duration>) -> Reach {
+    let reach = join_all(addresses.into_iter().map(connect)).await.into_iter().flatten().max();
+    // An overloaded target drops connections at random, or those of its busiest source.
+    let is_serving = served_ago.is_some_and(|ago| ago < SERVING_FOR);
+    reach.filter(|is_reached| *is_reached || !is_serving)
 }
 
 async fn connect(address: SocketAddr) -> Reach {
@@ -190,6 +197,17 @@ mod tests {
 
     fn score_after(rounds: u32, score: u32, own: [Reach; 2], theirs: [Reach; 2]) -> u32 {
         (0..rounds).fold(score, |score, _| next_score(score, &own, &theirs))
+    }
+
+    #[tokio::test]
+    async fn failed_connections_are_no_evidence_while_requests_succeed() {
+        // A bound socket that does not listen refuses connections.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+        for (served_ago, expected) in [(None, DOWN), (Some(SERVING_FOR), DOWN), (Some(Duration::ZERO), None)]
+        {
+            assert_eq!(reach_any(vec![socket.local_addr().unwrap()], served_ago).await, expected);
+        }
     }
 
     #[test]
