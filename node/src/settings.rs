@@ -72,9 +72,9 @@ model::declare_settings! {
         /// Serve the web console, and accept its cookie: `on` or `off`
         pub(crate) console: bool = setting(Node, switch(), "on"),
         /// Keys that rate limits count at the same time, 1,000 to 16,777,216. Each key needs 100
-        /// bytes, and the first rate limit 24 MB. Limits of up to 16 requests need up to 170 bytes
-        /// more for each key. Concurrency limits need 80 bytes more for each of at most 131,072
-        /// keys
+        /// bytes, and shared counts 6 MB for every 16 other nodes. Limits of up to 16 requests need
+        /// up to 170 bytes more for each key. Concurrency limits need 80 bytes more for each of at
+        /// most 131,072 keys
         pub(crate) rate_limit_keys: usize = setting(Memory, number_in(1_000..=16_777_216), "262144"),
         pub(crate) options: gateway::Options = group(),
         pub(crate) limits: gateway::Limits = group(),
