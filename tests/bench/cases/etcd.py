@@ -15,6 +15,7 @@ import base64
 import concurrent.futures
 import contextlib
 import itertools
+import json
 import random
 import statistics
 import sys
@@ -59,8 +60,8 @@ class PhalanxNode(Node):
 
     def change_large(self):
         number = next(change_numbers)
-        paths = [{"path": {"exact": f"/{number}/{n}/{'x' * 2_000}"}} for n in range(LARGE_BYTES // 2_000)]
-        self.call("PUT", f"/v1/routes/r{number}", route("/", match=paths))
+        routes = {f"r{number}-{n}": route(f"/{number}/{n}/{'x' * 200}") for n in range(LARGE_BYTES // 250)}
+        self.call("POST", "/v1/apply", {"document": json.dumps({"version": 1, "routes": routes})})
 
     def leadership(self):
         """Returns the node's id, and the leader and the term that the node knows."""

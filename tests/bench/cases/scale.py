@@ -147,7 +147,7 @@ def wait_until_idle(nodes):
     def is_idle():
         before = [node.cpu_us() for node in nodes]
         time.sleep(1)
-        return all(node.cpu_us() - old < 50_000 for node, old in zip(nodes, before))
+        return all(node.cpu_us() - old < 150_000 for node, old in zip(nodes, before))
 
     until(size(is_idle, lambda: True))
 

@@ -118,7 +118,8 @@ def form_cluster(nodes):
     """Makes a cluster of these nodes, and waits until it tolerates a failure, if it can."""
     first = nodes[0]
     first.formed = first.call("POST", "/v1/cluster/init", {})
-    invitation = {"address": first.formed["join_address"], "token": first.formed["join_token"]}
+    token = first.call("POST", "/v1/cluster/tokens", {"uses": len(nodes)})["token"]
+    invitation = {"address": first.formed["join_address"], "token": token}
     for node in nodes[1:]:
         node.call("POST", "/v1/cluster/join", invitation)
     until(lambda: first.call("GET", "/v1/cluster")["tolerates"] >= (len(nodes) >= 3))
