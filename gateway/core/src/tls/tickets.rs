@@ -8,7 +8,6 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use arc_swap::ArcSwapOption;
 use aws_lc_rs::{
     aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
     hkdf::{HKDF_SHA256, Prk, Salt},
@@ -29,9 +28,12 @@ const TAG_BYTES: usize = 16;
 const TICKET_BYTES_MAX: usize = 32 * 1024;
 
 /// Encrypts and decrypts the session tickets of a cluster.
+///
+/// The secret never changes, so a handshake uses one secret from start to end. Otherwise a handshake
+/// that spans a rotation would exchange an old ticket for a new one.
 pub struct Tickets {
     on: bool,
-    secret: ArcSwapOption<Prk>,
+    secret: Option<Prk>,
 }
 
 impl fmt::Debug for Tickets {
@@ -51,9 +53,9 @@ impl ClientAuthContext {
 }
 
 impl Tickets {
-    /// Creates the tickets without a secret. No tickets are issued before [`Self::set_secret`].
+    /// Creates the tickets without a secret. They issue nothing: see [`Self::with_secret`].
     pub fn new(on: bool) -> Arc<Self> {
-        Arc::new(Self { on, secret: ArcSwapOption::empty() })
+        Arc::new(Self { on, secret: None })
     }
 
     /// Never issues tickets.
@@ -61,10 +63,10 @@ impl Tickets {
         Self::new(false)
     }
 
-    /// Sets the secret of the cluster.
-    pub fn set_secret(&self, secret: Option<&[u8; 32]>) {
-        let secret = secret.map(|secret| Arc::new(Salt::new(HKDF_SHA256, DOMAIN).extract(secret)));
-        self.secret.store(secret);
+    /// Returns the tickets for this secret of the cluster.
+    pub fn with_secret(&self, secret: Option<&[u8; 32]>) -> Arc<Self> {
+        let secret = secret.map(|secret| Salt::new(HKDF_SHA256, DOMAIN).extract(secret));
+        Arc::new(Self { on: self.on, secret })
     }
 
     /// Returns the ticketer for clients with these requirements.
@@ -79,9 +81,8 @@ impl Tickets {
         period: [u8; PERIOD_BYTES],
         salt: &[u8],
     ) -> Option<LessSafeKey> {
-        let secret = self.secret.load();
         let info = [&context.0[..], &period, salt];
-        let key = secret.as_ref()?.expand(&info, &AES_256_GCM).ok()?;
+        let key = self.secret.as_ref()?.expand(&info, &AES_256_GCM).ok()?;
         Some(LessSafeKey::new(UnboundKey::from(key)))
     }
 }
@@ -137,7 +138,7 @@ impl Ticketer {
 
 impl ProducesTickets for Ticketer {
     fn enabled(&self) -> bool {
-        self.tickets.on && self.tickets.secret.load().is_some()
+        self.tickets.on && self.tickets.secret.is_some()
     }
 
     fn lifetime(&self) -> u32 {
@@ -164,8 +165,7 @@ mod tests {
     use super::*;
 
     fn ticketer(secret: u8) -> Ticketer {
-        let tickets = Tickets::new(true);
-        tickets.set_secret(Some(&[secret; 32]));
+        let tickets = Tickets::new(true).with_secret(Some(&[secret; 32]));
         tickets.for_context(ClientAuthContext::NO_CLIENT)
     }
 
@@ -193,10 +193,9 @@ mod tests {
         let tickets = Tickets::new(true);
         assert!(!tickets.for_context(ClientAuthContext::NO_CLIENT).enabled());
         assert_eq!(tickets.for_context(ClientAuthContext::NO_CLIENT).encrypt(b"session"), None);
-        tickets.set_secret(Some(&[1; 32]));
+        let tickets = tickets.with_secret(Some(&[1; 32]));
         assert!(tickets.for_context(ClientAuthContext::NO_CLIENT).enabled());
-        let off = Tickets::off();
-        off.set_secret(Some(&[1; 32]));
+        let off = Tickets::off().with_secret(Some(&[1; 32]));
         assert!(!off.for_context(ClientAuthContext::NO_CLIENT).enabled());
     }
 

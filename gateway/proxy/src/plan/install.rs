@@ -107,11 +107,6 @@ impl Plan {
         if !violations.is_empty() {
             return Err(CompileError { revision: config.revision, violations: violations.into_vec() });
         }
-        if has_new_secrets {
-            next.certificates
-                .tickets
-                .set_secret(config.cluster_secrets.as_ref().map(|secrets| &secrets.tickets));
-        }
         next.config = config.clone();
         Ok(next)
     }
@@ -127,7 +122,7 @@ impl Plan {
         self.private_cookies = kinds.flat_map(|kind| kind.private_cookies).copied().collect();
     }
 
-    /// Installs the peppers, and the secrets that are derived from them.
+    /// Installs the peppers, the secrets that are derived from them, and the secret of session tickets.
     fn install_cluster_secrets(&mut self, config: &Config) {
         let peppers = config
             .cluster_secrets
@@ -138,6 +133,8 @@ impl Plan {
             |of: &[u8]| self.peppers.first().map(|pepper| derive_secret(pepper, of)).unwrap_or_default();
         let (rates, choice) = (derived(b"phalanx rate limits 1"), derived(b"phalanx choice of targets 1"));
         (self.rate_secret, self.compile_context.secret) = (rates, choice);
+        let secret = config.cluster_secrets.as_ref().map(|secrets| &secrets.tickets);
+        self.certificates.tickets = self.certificates.tickets.with_secret(secret);
     }
 
     /// Returns a Plan that finds the routes of `config`, but can't serve requests. Routes that can't
@@ -389,13 +386,21 @@ impl Plan {
         for item in self.config.certificates.diff(&config.certificates) {
             match item {
                 Diff::Removed(name, _) => self.certificates.remove(name),
-                Diff::Put(name, _, entry) => {
-                    match tls::certificate::compile(name, &entry.spec, &self.certificates.tickets) {
-                        Ok(served) => self.certificates.insert(Arc::new(served)),
-                        Err(more) => violations.extend(more),
-                    }
-                    renewed.insert(name.clone());
-                }
+                Diff::Put(name, ..) => drop(renewed.insert(name.clone())),
+            }
+        }
+        // A compiled certificate contains the secret of its session tickets.
+        let has_new_secrets = self.config.cluster_secrets != config.cluster_secrets;
+        let outdated: Vec<&Name> = match has_new_secrets {
+            true => config.certificates.iter().map(|(name, _)| name).collect(),
+            false => renewed.iter().collect(),
+        };
+        for (name, entry) in
+            outdated.into_iter().filter_map(|name| Some((name, config.certificates.get(name)?)))
+        {
+            match tls::certificate::compile(name, &entry.spec, &self.certificates.tickets) {
+                Ok(served) => self.certificates.insert(Arc::new(served)),
+                Err(more) => violations.extend(more),
             }
         }
         renewed

@@ -211,6 +211,43 @@ async fn sessions_can_be_resumed_at_another_gateway_with_the_same_secret() {
 }
 
 #[tokio::test]
+async fn a_handshake_that_spans_a_rotation_gets_no_ticket_of_the_new_secret() {
+    let origin = Origin::with_body("hello").await;
+    let certificate = self_signed(&["a.example"]);
+    let gateway = start_with_upstream(over_tls(), &origin, &[("a", certificate.spec())]);
+    let rotate = async |secret: u8| {
+        let mut config = (**gateway.config.borrow()).clone();
+        config.cluster_secrets = Some(Arc::new(model::config::Secrets::single([secret; 32])));
+        config.revision = config.revision.next();
+        let (revision, mut installed) = (config.revision, gateway.inner.installed());
+        gateway.config.send_replace(Arc::new(config));
+        with_timeout(installed.wait_for(|installed| installed.revision == revision)).await.unwrap();
+    };
+    let config = Arc::new(client_config(&[&certificate], &["http/1.1"], &[&TLS13]));
+    // Returns once the gateway has answered the ClientHello.
+    let begin = || {
+        let mut client =
+            rustls::ClientConnection::new(config.clone(), "a.example".try_into().unwrap()).unwrap();
+        let mut socket = std::net::TcpStream::connect(gateway.tls()).unwrap();
+        client.write_tls(&mut socket).unwrap();
+        socket.peek(&mut [0]).unwrap();
+        rustls::StreamOwned::new(client, socket)
+    };
+    let is_resumed = |mut stream: rustls::StreamOwned<rustls::ClientConnection, std::net::TcpStream>| {
+        std::io::Write::write_all(&mut stream, b"GET /away HTTP/1.1\r\nHost: a.example\r\n\r\n").unwrap();
+        std::io::Read::read_exact(&mut stream, &mut [0]).unwrap();
+        stream.conn.handshake_kind() == Some(HandshakeKind::Resumed)
+    };
+    rotate(1).await;
+    assert!(!is_resumed(begin()));
+    let spanning = begin();
+    rotate(2).await;
+    assert!(is_resumed(spanning));
+    assert!(!is_resumed(begin()));
+    assert!(is_resumed(begin()));
+}
+
+#[tokio::test]
 async fn clients_without_a_handshake_are_disconnected() {
     let origin = Origin::with_body("hello").await;
     let certificate = self_signed(&["a.example"]);

@@ -13,8 +13,7 @@ use crate::Input;
 
 /// A ticketer for TLS sessions with a fixed secret.
 static TICKETER: LazyLock<Box<dyn ProducesTickets>> = LazyLock::new(|| {
-    let tickets = Tickets::new(true);
-    tickets.set_secret(Some(&[7; 32]));
+    let tickets = Tickets::new(true).with_secret(Some(&[7; 32]));
     Box::new(tickets.for_context(ClientAuthContext::NO_CLIENT))
 });
 
