@@ -20,6 +20,7 @@ use gateway::{Catalog, Gateway, Lease};
 use model::{
     Code, Config, Revision,
     api::{JoinResult, NewCluster},
+    cluster::REJOIN_ADVICE,
 };
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -206,10 +207,9 @@ impl Node {
             None => {
                 Err("the node is in no cluster yet, and waits for the others. Its log says why".to_owned())
             }
-            Some(member) if member.consensus.was_removed_itself() => Err(
-                "the node was removed from its cluster: to use it again, empty its data directory and join"
-                    .to_owned(),
-            ),
+            Some(member) if member.consensus.was_removed_itself() => {
+                Err(format!("the node was removed from its cluster. {REJOIN_ADVICE}"))
+            }
             Some(member)
                 if *self.installed.borrow() == Revision::default()
                     && member.consensus.config().borrow().revision > Revision::default() =>

@@ -12,7 +12,7 @@ use base::{clock, file::write_atomically};
 use model::{
     Code,
     api::{JoinResult, NewCluster},
-    cluster::ClusterChange,
+    cluster::{ClusterChange, REJOIN_ADVICE},
 };
 use resolver::Resolver;
 use tokio::net::TcpListener;
@@ -63,10 +63,7 @@ impl Formation for Runner {
         if let Some(member) = self.node.member.get() {
             member.consensus.ask_members().await;
             if member.consensus.was_removed_itself() {
-                let reason = format!(
-                    "this node was removed from its cluster. Stop it, empty its data directory {}, start it again and join",
-                    self.node.settings.data.display()
-                );
+                let reason = format!("this node was removed from its cluster. {REJOIN_ADVICE}");
                 return Err(Error::refused(Code::Conflict, reason));
             }
             if Box::pin(self.start_move(&member, address, token, advertise)).await? {

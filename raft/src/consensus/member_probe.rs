@@ -15,7 +15,7 @@ use cluster_proto::{
     raft::{Members, ProbeDetail, ProbeRequest},
 };
 use futures::{StreamExt, stream::FuturesUnordered};
-use model::NodeId;
+use model::{NodeId, cluster::REJOIN_ADVICE};
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -71,8 +71,8 @@ pub(crate) async fn repeat(consensus: Consensus) {
         let is_removed = consensus.inner.directory.is_removed_itself();
         if is_removed && !was_removed {
             tracing::error!(
-                "the other members say that this node was removed from the cluster. If `gwctl cluster status` on \
-                     another node confirms this: stop the node, empty its data directory, start it and join the cluster"
+                "the other members say that this node was removed from the cluster. Confirm this with \
+                 `gwctl cluster status` on another node. {REJOIN_ADVICE}"
             );
         }
         was_removed = is_removed;

@@ -157,7 +157,7 @@ fn a_node_removed_while_it_was_off_reports_that() {
     until("the node knows that it was removed, and is not ready", || {
         let ready = cluster.admin(2).ask("GET", "/readyz", &Value::Null).ok()?;
         let text = String::from_utf8_lossy(&ready.body).into_owned();
-        (ready.status == 503 && text.contains("was removed from its cluster")).then_some(())
+        (ready.status == 503 && text.contains("was removed from its cluster. With `join`")).then_some(())
     });
     assert_eq!(cluster.admin(2).status()["removed"], true);
     until("the log says what to do", || cluster.nodes[2].log_text().find("empty its data directory"));

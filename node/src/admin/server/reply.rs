@@ -11,6 +11,7 @@ use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
 use model::{
     Code, Config, Kind, Name, Revision, Violation,
     api::{Declaration, Problem},
+    cluster::REJOIN_ADVICE,
     suggest,
 };
 use policy::admin::Failure;
@@ -100,8 +101,10 @@ impl Refusal {
     }
 
     pub(crate) fn removed() -> Self {
-        let detail = "this node was removed from its cluster; nothing was changed. Use another node \
-                      (gwctl --address HOST:PORT). To use this one again, stop it and empty its data directory";
+        let detail = format!(
+            "this node was removed from its cluster; nothing was changed. Use another node \
+             (gwctl --address HOST:PORT). {REJOIN_ADVICE}"
+        );
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "removed", detail)
     }
 
