@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use phalanx_tests::{Cluster, Node, gwctl::Gwctl, node::free_port, until};
+use phalanx_tests::{Cluster, Node, gwctl::Gwctl, http, node::free_port, until};
 use serde_json::{Value, json};
 
 /// Nodes that were installed together, and their folder.
@@ -89,6 +89,9 @@ fn a_surplus_member_is_removed_when_it_is_silent_and_joins_again_by_itself() {
             (is_new && installed.voters(2) == 2 && installed.nodes[2].admin.is_ready()).then_some(())
         });
         assert_ne!(installed.nodes[2].admin.id(), old);
+        until("the node knows that the config is empty", || {
+            (http::get(installed.nodes[2].proxy, "/", &[]).ok()?.status == 404).then_some(())
+        });
     };
     wait_for_rejoin(removed);
 
@@ -118,6 +121,8 @@ fn new_nodes_form_no_cluster_beside_a_member_that_has_lost_its_majority() {
         (installed.nodes[0].log_text().matches("is in no cluster yet").count() >= before + 2).then_some(())
     });
     assert!(!installed.nodes[0].admin.is_ready());
+    // Only a node that has the config knows that no route matches.
+    assert_eq!(http::get(installed.nodes[0].proxy, "/", &[]).unwrap().status, 503);
 }
 
 #[test]

@@ -121,6 +121,14 @@ impl ErrorResponse {
     /// No route matches the request.
     pub const NO_ROUTE: Self =
         Self::new(StatusCode::NOT_FOUND, Code::NotFound, Reason::NoRoute, "No route matches this request");
+    /// The node has no config yet. Unlike after a 404, clients and load balancers may retry, and
+    /// caches don't store the response (RFC 9110, section 15.1).
+    pub const NO_CONFIG: Self = Self::new(
+        StatusCode::SERVICE_UNAVAILABLE,
+        Code::Unavailable,
+        Reason::NoConfig,
+        "The gateway has no config yet",
+    );
     /// The target speaks only HTTP/2, and does not support the upgrade that the client requests.
     pub const NO_UPGRADE: Self = Self::new(
         StatusCode::BAD_GATEWAY,

@@ -208,6 +208,10 @@ reasons! {
     /// Next: `gwctl request ID` shows the step and its result. See docs/reference/compose.md.
     StepFailed "step_failed" "step_failed" Server,
     // Problems of the gateway itself.
+    /// The node has no config yet, because it is in no cluster, is joining one, or can't use the
+    /// cluster's config.
+    /// Next: `/readyz` of the node says why. Let the load balancer check it.
+    NoConfig "no_config" "unavailable" Server,
     /// The route has a policy of a type that was removed.
     /// Next: Remove the policy from the route. `gwctl doctor` names it. See
     /// docs/reference/compatibility.md#removed-features.

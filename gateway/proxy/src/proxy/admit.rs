@@ -121,7 +121,10 @@ impl<'a> Flow<'a> {
         if self.services.sampler.grouped.is_due() {
             self.services.sampler.count(head, None);
         }
+        // The empty config of a new cluster also has revision 0, but a majority confirms it.
+        let lacks_config = self.plan.revision().0 == 0 && self.services.settings.lease.age().is_none();
         match why {
+            Unrouted::NoRoute if lacks_config => ErrorResponse::NO_CONFIG,
             Unrouted::NoRoute => ErrorResponse::NO_ROUTE,
             why => ErrorResponse::bad_request(format!("The request is not safe to forward: {why}.")),
         }

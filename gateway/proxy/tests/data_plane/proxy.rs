@@ -262,7 +262,8 @@ async fn a_request_that_expects_100_can_be_refused_without_it() {
     let gateway = start(settings(), &[]);
     let mut client = gateway.client().await;
     client.write("POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 5\r\n\r\n").await;
-    assert_eq!(client.response().await.status, 404);
+    // The gateway has no config.
+    assert_eq!(client.response().await.status, 503);
 }
 
 #[tokio::test]
