@@ -77,9 +77,14 @@ pub(super) fn restart_if_removed(data: &Path) -> anyhow::Result<()> {
         return Ok(());
     }
     base::stderr::flush();
-    let error =
-        env::current_exe().and_then(|binary| Err(Command::new(binary).args(env::args_os().skip(1)).exec()));
-    error.context("this node was removed from its cluster, and can't restart itself. Start it to join again")
+    // After an upgrade has replaced the file, only the link leads to the running binary. The path comes
+    // first, because the link changes the name of the process to `exe`.
+    let binary =
+        env::current_exe().ok().filter(|path| path.exists()).unwrap_or_else(|| "/proc/self/exe".into());
+    let mut words = env::args_os();
+    let error = Command::new(binary).arg0(words.next().unwrap_or_default()).args(words).exec();
+    Err(error)
+        .context("this node was removed from its cluster, and can't restart itself. Start it to join again")
 }
 
 /// True if the data directory has the data of a removed member, which shows that a cluster exists.

@@ -75,6 +75,10 @@ fn a_surplus_member_is_removed_when_it_is_silent_and_joins_again_by_itself() {
         node.environment.extend(settings.map(|(name, value)| (format!("PHALANX_{name}"), value.to_owned())));
     }
     installed.nodes[2].environment.insert("PHALANX_MAY_VOTE".to_owned(), "off".to_owned());
+    let binary = installed.dir.path().join("gwnode");
+    let copied = std::process::Command::new("cp").arg(&installed.nodes[2].program).arg(&binary).status();
+    assert!(copied.unwrap().success());
+    installed.nodes[2].program.clone_from(&binary);
     installed.nodes.iter_mut().for_each(Node::start_in_background);
     until("all nodes are in one cluster", || (0..3).all(|at| installed.voters(at) == 2).then_some(()));
     let removed = installed.nodes[2].admin.id();
@@ -95,7 +99,8 @@ fn a_surplus_member_is_removed_when_it_is_silent_and_joins_again_by_itself() {
     };
     wait_for_rejoin(removed);
 
-    // The node learns of its removal while it runs.
+    // The node learns of its removal while it runs, and an upgrade has unlinked its binary.
+    std::fs::remove_file(binary).unwrap();
     let removed = installed.nodes[2].admin.id();
     installed.nodes[2].pause();
     until("the leader has removed the node", || (!installed.members(0).contains(&removed)).then_some(()));
