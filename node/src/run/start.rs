@@ -194,13 +194,19 @@ pub(super) async fn start(
     });
     tasks.spawn(restarted(node, move |node| rollout::serve(rollouts.clone(), node)));
     // A clean shutdown removes the socket.
-    if node.socket_path().exists() {
+    let has_crashed = node.socket_path().exists();
+    if has_crashed {
         runner.doctor.recovered_ms.get_or_init(base::clock::unix_ms);
     }
     let socket = data_dir::listen(&node.socket_path())?;
     tasks.spawn_graceful(admin::serve_socket(node.clone(), socket, node.stopping().clone()));
     match identity {
-        Some(identity) => runner.resume(identity).await?,
+        Some(identity) => runner.resume(identity).await.inspect_err(|_| {
+            // A failed start is no crash. But the next start must still report an earlier one.
+            if !has_crashed {
+                let _ = std::fs::remove_file(node.socket_path());
+            }
+        })?,
         None => runner.bootstrap(),
     }
 

@@ -79,11 +79,18 @@ fn a_start_after_a_kill_is_reported_and_a_start_after_a_stop_is_not() {
         problems(cluster).1.to_string().contains("NodeCrashed")
     };
     assert!(!has_crashed(&cluster));
+    // A start that fails at its last port neither hides a crash nor counts as one.
+    let start_after_failure = |node: &mut phalanx_tests::Node| {
+        let taken = std::net::TcpListener::bind(node.admin_tls).unwrap();
+        assert!(!node.run_until_exit().success());
+        drop(taken);
+        node.start();
+    };
     cluster.nodes[0].kill();
-    cluster.nodes[0].start();
+    start_after_failure(&mut cluster.nodes[0]);
     assert!(has_crashed(&cluster));
     assert!(cluster.nodes[0].stop().success());
-    cluster.nodes[0].start();
+    start_after_failure(&mut cluster.nodes[0]);
     assert!(!has_crashed(&cluster));
 }
 
