@@ -11,6 +11,9 @@ use model::{
 };
 use raft::{Admission, Command};
 
+/// The changed config, or the violations of the change.
+type CheckResult = Result<Config, Vec<Violation>>;
+
 /// Checks changes on the leader by the rules of the model and the data plane. The marks are
 /// generated for the first change, so that they don't delay the start.
 pub(crate) struct Checks(Catalog, OnceLock<Marks>);
@@ -22,14 +25,12 @@ impl Checks {
 }
 
 impl Admission for Checks {
-    fn check(&self, config: &Config, change: &Change) -> Result<(), Vec<Violation>> {
-        let violations = violations(&self.0, config, change);
-        if violations.is_empty() { Ok(()) } else { Err(violations) }
+    fn check(&self, config: &Config, change: &Change) -> CheckResult {
+        check_with(config, change, |after| find_violations(&self.0, config, after, change))
     }
 
-    fn recheck(&self, config: &Config, change: &Change) -> Result<(), Vec<Violation>> {
-        let violations = model_violations(&self.0, config, change);
-        if violations.is_empty() { Ok(()) } else { Err(violations) }
+    fn recheck(&self, config: &Config, change: &Change) -> CheckResult {
+        check_model(&self.0, config, change)
     }
 
     fn feature_level(&self, command: &Command) -> FeatureLevel {
@@ -81,20 +82,33 @@ fn cluster_change_level(change: &ClusterChange) -> FeatureLevel {
 /// Returns all violations that the model and the data plane find in a change, ordered by path. A
 /// violation found by the data plane is left out if the model has found one at the same path, or
 /// one with the same message at a part of that path. The model may append a hint to the message.
+pub(crate) fn violations(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violation> {
+    let checked = check_with(config, change, |after| find_violations(catalog, config, after, change));
+    checked.err().unwrap_or_default()
+}
+
+/// Checks a change only by the rules of the model. It compiles nothing.
+pub(crate) fn check_model(catalog: &Catalog, config: &Config, change: &Change) -> CheckResult {
+    check_with(config, change, |after| model::check::check_applied(after, change, catalog))
+}
+
+/// Returns the changed config, or the violations that `find` reports for it.
 ///
 /// The check blocks this thread, and runs on another one with a small stack.
-pub(crate) fn violations(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violation> {
-    panics::with_stack("check", panics::CHECK_STACK_BYTES, || find_violations(catalog, config, change))
+fn check_with(
+    config: &Config,
+    change: &Change,
+    find: impl FnOnce(&Config) -> Vec<Violation> + Send,
+) -> CheckResult {
+    panics::with_stack("check", panics::CHECK_STACK_BYTES, || {
+        let after = config.with_ops(&change.ops);
+        let violations = find(&after);
+        if violations.is_empty() { Ok(after) } else { Err(violations) }
+    })
 }
 
-/// Like [`violations`], without those of the data plane. It compiles nothing.
-pub(crate) fn model_violations(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violation> {
-    panics::with_stack("check", panics::CHECK_STACK_BYTES, || model::check::check(config, change, catalog))
-}
-
-fn find_violations(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violation> {
-    let after = config.with_ops(&change.ops);
-    let mut violations = model::check::check_applied(&after, change, catalog);
+fn find_violations(catalog: &Catalog, config: &Config, after: &Config, change: &Change) -> Vec<Violation> {
+    let mut violations = model::check::check_applied(after, change, catalog);
     let found: BTreeSet<(String, String)> =
         violations.iter().map(|found| (found.path.clone(), found.message.clone())).collect();
     let is_found = |violation: &Violation| {
@@ -106,7 +120,7 @@ fn find_violations(catalog: &Catalog, config: &Config, change: &Change) -> Vec<V
                 .filter_map(|(_, message)| message.strip_prefix(violation.message.as_str()))
                 .any(|hint| hint.is_empty() || hint.starts_with(": "))
     };
-    let of_data_plane = gateway::check_applied(catalog, config, &after, change);
+    let of_data_plane = gateway::check_applied(catalog, config, after, change);
     violations.extend(of_data_plane.into_iter().filter(|violation| !is_found(violation)));
     violations.sort();
     violations.dedup();

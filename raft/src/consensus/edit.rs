@@ -10,15 +10,16 @@ use crate::state::types::Command;
 
 /// Checks changes on the leader before they are proposed. Implemented by the rest of the node.
 pub trait Admission: Send + Sync + 'static {
-    /// Checks a change.
+    /// Checks a change. Returns the result of [`Config::with_ops`], against which the leader checks
+    /// the next change.
     ///
     /// # Errors
     /// All violations of the rules that `change` would cause in `config`.
-    fn check(&self, config: &Config, change: &Change) -> Result<(), Vec<Violation>>;
+    fn check(&self, config: &Config, change: &Change) -> Result<Config, Vec<Violation>>;
 
     /// Like [`Self::check`], for a change that its first node has checked. It must not compile the
     /// change, because a crash would end one leader after another.
-    fn recheck(&self, config: &Config, change: &Change) -> Result<(), Vec<Violation>> {
+    fn recheck(&self, config: &Config, change: &Change) -> Result<Config, Vec<Violation>> {
         self.check(config, change)
     }
 
@@ -72,7 +73,7 @@ impl Edit {
         admission: &dyn Admission,
         config: &Config,
         change: &Change,
-    ) -> Result<(), Vec<Violation>> {
+    ) -> Result<Config, Vec<Violation>> {
         match self.guard.as_ref().and_then(|guard| guard.first_node) {
             Some(_) => admission.recheck(config, change),
             None => admission.check(config, change),

@@ -128,8 +128,8 @@ impl Proposer {
     pub(crate) async fn precheck(&self, config: Arc<Config>, edit: &Edit) -> Result<bool, Error> {
         let change = Change { base: config.revision, ops: edit.ops.clone() };
         let (admission, edit) = (self.admission.clone(), edit.clone());
-        let checking = move || catch_panic(|| edit.check(&*admission, &config, &change));
-        Ok(blocking::run(checking).await??.is_ok())
+        let checking = move || catch_panic(|| edit.check(&*admission, &config, &change).is_ok());
+        blocking::run(checking).await?
     }
 
     /// Checks, proposes and commits an edit, if this node is the leader.

@@ -99,11 +99,11 @@ impl Ca {
 struct NoBadNames;
 
 impl Admission for NoBadNames {
-    fn check(&self, _: &Config, change: &Change) -> Result<(), Vec<Violation>> {
+    fn check(&self, config: &Config, change: &Change) -> Result<Config, Vec<Violation>> {
         let bad = change.ops.iter().filter(|op| op.target().1.as_str().contains("bad"));
         let violations: Vec<Violation> =
             bad.map(|op| Violation { path: op.target().1.to_string(), message: "is bad".into() }).collect();
-        if violations.is_empty() { Ok(()) } else { Err(violations) }
+        if violations.is_empty() { Ok(config.with_ops(&change.ops)) } else { Err(violations) }
     }
 
     fn feature_level(&self, command: &Command) -> FeatureLevel {

@@ -86,7 +86,7 @@ pub(super) async fn prepare(
         let change = Change { base: config.revision, ops: ops.to_vec() };
         member.consensus.unconfirmed().is_none()
             && cluster.freeze.is_none()
-            && admission::model_violations(&node.catalog, &config, &change).is_empty()
+            && admission::check_model(&node.catalog, &config, &change).is_ok()
     };
     if status.leader == Some(first) && status.voters.len() > 1 && can_succeed() {
         member.consensus.transfer(None, timeout).await?;

@@ -24,8 +24,8 @@ use crate::{
 struct Anything;
 
 impl Admission for Anything {
-    fn check(&self, _: &Config, _: &Change) -> Result<(), Vec<Violation>> {
-        Ok(())
+    fn check(&self, config: &Config, change: &Change) -> Result<Config, Vec<Violation>> {
+        Ok(config.with_ops(&change.ops))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Checks a batch of jobs in order, each against the config as changed by the jobs before it.
 
 use model::{
-    Change, Code, Config, Kind, NodeId, Op, Outcome, Revision,
+    Change, Code, Config, Kind, NodeId, Op, Revision,
     cluster::{Cluster, ClusterChange, ConfigFreeze},
     feature::FeatureLevel,
 };
@@ -85,8 +85,8 @@ pub(super) fn check(
             drop(job.answer.send(Err(ForwardError::NotReady)));
             continue;
         }
-        let feature_level = match expected.check_proposal(&job.proposal, levels) {
-            Ok(level) => level,
+        let (feature_level, after) = match expected.check_proposal(&job.proposal, levels) {
+            Ok(checked) => checked,
             Err(error) => {
                 refused.push((job, error));
                 continue;
@@ -99,7 +99,7 @@ pub(super) fn check(
         }
         let request = match &job.proposal {
             Proposal::Request(request) => expected.request(request),
-            Proposal::Edit(edit) => Ok(expected.admit(edit)),
+            Proposal::Edit(edit) => Ok(expected.admit(edit, after)),
         };
         match request {
             Ok(request) => {
@@ -202,20 +202,22 @@ impl ProjectedState<'_> {
     }
 
     /// Checks that all members support a proposal, and that an edit is valid. Returns the feature
-    /// level for the log entry.
-    fn check_proposal(&self, proposal: &Proposal, levels: &Levels) -> Result<FeatureLevel, Error> {
+    /// level for the log entry, and the config after the proposal.
+    fn check_proposal(&self, proposal: &Proposal, levels: &Levels) -> Result<(FeatureLevel, Config), Error> {
         let supported = |level: FeatureLevel| levels.check(&level, self.cluster).map(|()| level);
         match proposal {
-            Proposal::Request(request) => supported(self.admission.feature_level(&request.command)),
+            Proposal::Request(request) => {
+                Ok((supported(self.admission.feature_level(&request.command))?, self.config.clone()))
+            }
             Proposal::Edit(edit) => {
                 let level = supported(edit.feature_level(self.admission))?;
-                self.check_edit(edit)?;
-                Ok(level)
+                Ok((level, self.check_edit(edit)?))
             }
         }
     }
 
-    fn check_edit(&self, edit: &Edit) -> Result<(), Error> {
+    /// Returns the config with the edit applied.
+    fn check_edit(&self, edit: &Edit) -> Result<Config, Error> {
         // A certificate must not expire because admins have stopped their own changes.
         let is_renewal = self.is_renewal(edit);
         if let Some(ConfigFreeze { reason, by, .. }) = &self.cluster.freeze
@@ -234,26 +236,24 @@ impl ProjectedState<'_> {
         self.check_expectations(edit)?;
         let change = Change { base: self.config.revision, ops: edit.ops.clone() };
         let checked = catch_panic(|| edit.check(self.admission, &self.config, &change))?;
-        let mut violations = checked.err().unwrap_or_default();
+        let mut violations = checked.as_ref().err().cloned().unwrap_or_default();
         // A member that has joined in the meantime must not block an automatic revert.
         if edit.reverts_unconfirmed.is_none() {
             violations.extend(model::check::floating_ips_of_members(&edit.ops, self.cluster));
         }
-        if violations.is_empty() { Ok(()) } else { Err(Error::Invalid(violations)) }
+        checked.ok().filter(|_| violations.is_empty()).ok_or(Error::Invalid(violations))
     }
 
-    /// Applies an edit that has passed its check, and returns the request to propose.
-    fn admit(&mut self, edit: &Edit) -> Request {
+    /// Continues with the config `after` from the check of an edit, and returns the request to propose.
+    fn admit(&mut self, edit: &Edit, after: Config) -> Request {
         let change = Change { base: self.config.revision, ops: edit.ops.clone() };
         let link = Link { id: random(), after: self.made_by };
-        let before = edit.is_tentative().then(|| self.config.clone());
-        let outcome = self.config.apply(&change);
+        let before = std::mem::replace(&mut self.config, after);
         // An edit that creates and deletes the same object produces a revision that can't be
         // reverted. Waiting for its confirmation would block all other changes.
-        let has_effect = before.is_some_and(|before| {
-            let mut targets = edit.ops.iter().map(Op::target).filter(|(kind, _)| kind.is_in_documents());
-            targets.any(|(kind, name)| before.get(kind, name) != self.config.get(kind, name))
-        });
+        let mut targets = edit.ops.iter().map(Op::target).filter(|(kind, _)| kind.is_in_documents());
+        let has_effect = edit.is_tentative()
+            && targets.any(|(kind, name)| before.get(kind, name) != self.config.get(kind, name));
         let confirm_within = edit.confirm_within.filter(|_| has_effect);
         let request = Request {
             idempotency_key: edit.idempotency_key.clone(),
@@ -267,9 +267,9 @@ impl ProjectedState<'_> {
         if edit.reverts_unconfirmed.is_some() {
             self.waiting = None;
         }
-        if let Outcome::Applied(revision) = outcome {
+        if self.config.revision != before.revision {
             self.made_by = link.id;
-            if let Some(change) = Unconfirmed::new(revision, &request) {
+            if let Some(change) = Unconfirmed::new(self.config.revision, &request) {
                 self.waiting = Some(PendingConfirmation::from_now(change));
             }
         }

@@ -31,8 +31,8 @@ pub(super) const CLUSTER: &str = "simulated";
 struct AdmitAll;
 
 impl Admission for AdmitAll {
-    fn check(&self, _: &Config, _: &Change) -> Result<(), Vec<Violation>> {
-        Ok(())
+    fn check(&self, config: &Config, change: &Change) -> Result<Config, Vec<Violation>> {
+        Ok(config.with_ops(&change.ops))
     }
 }
 
