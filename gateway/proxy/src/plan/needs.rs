@@ -1,7 +1,7 @@
 //! Finds policies and expressions that need something which their route does not provide. See
 //! ADR 0131.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use gateway_core::support::violations::Violations;
 use model::{Kind, Name, Op, Route, Upstream, upstream::Protocol};
@@ -12,7 +12,7 @@ use policy::{
     host::{Fact, request_facts},
 };
 
-use crate::plan::{CompiledRoute, affected::Affected};
+use crate::plan::{CompiledRoute, Plan, affected::Affected};
 
 /// Refuses a route that names a policy whose rule would let all requests pass. A required policy only
 /// causes a warning, because its requirement may also cover public routes.
@@ -28,13 +28,18 @@ pub(super) fn check(affected: &Affected<'_>, name: &Name, route: &Route, violati
     }
 }
 
-/// Returns a warning for each policy or route that needs a fact about the caller in vain.
-pub(super) fn missing_facts(affected: &Affected<'_>) -> Vec<String> {
+/// Returns a warning for each policy or route that needs a fact about the caller in vain. Routes
+/// are compiled only if `plan` has not installed the change yet.
+pub(super) fn missing_facts(affected: &Affected<'_>, plan: &Plan) -> Vec<String> {
     let (config, mut warnings) = (affected.kinds.config, Vec::new());
+    let is_installed = plan.config.routes.ptr_eq(&config.routes)
+        && plan.config.policies.ptr_eq(&config.policies)
+        && plan.config.requirements.ptr_eq(&config.requirements);
     for &(name, entry) in &affected.routes {
-        let Ok(route) = CompiledRoute::compile(name, entry, &config.requirements, &affected.kinds) else {
-            continue;
-        };
+        let compile =
+            || CompiledRoute::compile(name, entry, &config.requirements, &affected.kinds).ok().map(Arc::new);
+        let installed = plan.routes.get(name).filter(|_| is_installed).cloned();
+        let Some(route) = installed.or_else(compile) else { continue };
         let authenticates = |own: &Name| affected.kinds.enforcing_stage(own) == Some(Stage::Authenticate);
         let of_steps = route.steps().iter().flat_map(|step| &step.policies).map(|own| (own, None));
         for (own, position) in route.policies.iter().map(|own| (own, Some(own))).chain(of_steps) {

@@ -31,7 +31,7 @@ impl Plan {
         let mut warnings = BTreeSet::from_iter(shared_keys::warnings(&self.catalog, after, &changed));
         let affected = Affected::new(PolicyKinds { catalog: &self.catalog, config: after }, ops, Some(self));
         warnings.extend(idle_caches::warnings(&affected).into_iter().take(ROUTES_MAX));
-        warnings.extend(needs::missing_facts(&affected).into_iter().take(ROUTES_MAX));
+        warnings.extend(needs::missing_facts(&affected, self).into_iter().take(ROUTES_MAX));
         warnings.extend(needs::missing_http2(&affected, ops).into_iter().take(ROUTES_MAX));
         warnings.extend(shared_limits::warnings(&affected, &changed).into_iter().take(ROUTES_MAX));
         let routed = LazyCell::new(|| self.with_routes_of(after));

@@ -113,6 +113,9 @@ fn assert_says(config: &Config, change: &Change, expected: &str) {
         let mut after = config.clone();
         after.apply(change);
         found = Plan::new(catalog()).warnings(&after, &change.ops).join("\n");
+        // After a write, the node may already serve the new routes.
+        let installed = Plan::new(catalog()).with_routes_of(&after);
+        assert_eq!(installed.warnings(&after, &change.ops).join("\n"), found);
     }
     assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{expected:?}: {found}");
 }
