@@ -10,8 +10,9 @@ use gateway_core::{
     observe::samples::RecentRequest,
 };
 use model::{
-    Config, Name,
+    Config, Name, Route,
     api::{Reroute, Unprotected},
+    objects::Diff,
 };
 use policy::Stage;
 
@@ -34,9 +35,12 @@ impl Plan {
         after: &Config,
         requests: &[RecentRequest],
     ) -> (Vec<Reroute>, Vec<Unprotected>) {
+        let has_same_policies = before.policies.ptr_eq(&after.policies);
+        if has_same_policies && keeps_routing(before, after) {
+            return (Vec::new(), Vec::new());
+        }
         // This Plan usually has the routes of one of the configs, so only the others are compiled.
         let [old, new] = [before, after].map(|config| self.with_routes_of(config));
-        let has_same_policies = before.policies.ptr_eq(&after.policies);
         let [old_policies, new_policies] = [before, after]
             .map(|config| Affected::new(PolicyKinds { catalog: &self.catalog, config }, &[], None));
         let mut moved = BTreeMap::<(Option<Name>, Option<Name>), Tally>::new();
@@ -87,6 +91,35 @@ impl Plan {
 
     fn matched(&self, head: &Head<'_>) -> Option<Matched<'_>> {
         self.find(head, head.path, &mut Reading::default()).ok().map(|(matched, _)| matched)
+    }
+}
+
+/// True if each request keeps its route, and the names of its policies.
+fn keeps_routing(before: &Config, after: &Config) -> bool {
+    before.requirements.ptr_eq(&after.requirements)
+        && before.routes.diff(&after.routes).all(|diff| match diff {
+            Diff::Put(_, Some(old), new) => old.created == new.created && routes_alike(&old.spec, &new.spec),
+            Diff::Put(_, None, _) | Diff::Removed(..) => false,
+        })
+}
+
+/// True if two versions of a route differ only in fields that routing does not read. Any field that
+/// is not listed here counts as a difference. So does the kind of action, because it decides about
+/// ambiguous requests: a valid route forwards unless it has `redirect`, `respond` or `compose`.
+fn routes_alike(old: &Route, new: &Route) -> bool {
+    let Route { labels, access_log, request, response, timeout, upstream, canary, upstreams, mirror, .. } =
+        old.clone();
+    *old == Route {
+        labels,
+        access_log,
+        request,
+        response,
+        timeout,
+        upstream,
+        canary,
+        upstreams,
+        mirror,
+        ..new.clone()
     }
 }
 

@@ -167,3 +167,25 @@ fn a_route_with_regular_expressions_is_found_without_traffic() {
     };
     assert_eq!(unprotected(&document(&["keys"]), &document(&[])), ["pay pay keys GET /v1/{id}/a"]);
 }
+
+#[test]
+fn requests_are_compared_only_if_a_change_can_affect_routing() {
+    let document = |route: &Value| {
+        let document = json!({"version": 1, "routes": {"pay": route}});
+        Document::read(&document.to_string()).unwrap()
+    };
+    let empty = Config::default();
+    let before = empty.with_ops(&document(&json!({"upstream": "a"})).change(&empty, false).ops);
+    assert!(!keeps_routing(&empty, &before) && !keeps_routing(&before, &empty));
+    for (route, is_kept) in [
+        (json!({"upstream": "b", "labels": {"team": "shop"}}), true),
+        (json!({"upstream": "a", "hosts": ["h"]}), false),
+        (json!({"upstream": "a", "match": [{"methods": ["GET"]}]}), false),
+        (json!({"upstream": "a", "policies": ["keys"]}), false),
+        (json!({"upstream": "a", "raw_path": true}), false),
+        (json!({"respond": {"status": 200}}), false),
+    ] {
+        let after = before.with_ops(&document(&route).change(&before, false).ops);
+        assert_eq!(keeps_routing(&before, &after), is_kept, "{route}");
+    }
+}
