@@ -28,5 +28,6 @@ mod replay;
 mod run;
 mod scaling;
 mod seeds;
+mod states;
 
 use crate::runtime::simulated as runtime;

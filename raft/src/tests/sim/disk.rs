@@ -101,6 +101,11 @@ impl Disk {
         (contents.fuse, contents.sound) = (Fuse::Never, true);
     }
 
+    /// Lets rare steps crash the process again.
+    pub(super) fn resume_failures(&self) {
+        self.lock().sound = false;
+    }
+
     /// Makes the disk full, so that most writes fail, or gives it space again.
     pub(crate) fn set_full(&self, full: bool) {
         self.lock().full = full;

@@ -1,10 +1,6 @@
 //! Checks the state of all nodes during the run, and at the end that all nodes agree.
 
-use std::{
-    convert::Infallible,
-    hash::{DefaultHasher, Hash, Hasher},
-    time::Duration,
-};
+use std::time::Duration;
 
 use model::{NodeId, Revision, config::StoredObject};
 
@@ -50,7 +46,7 @@ impl Simulation {
                 self.group.violate(format!("node {id} has lost entries that it had acknowledged"));
             }
             let state = process.consensus.state();
-            self.check_digest(id, &state);
+            self.check_state(id, &state);
             self.check_guards(process.id, &state);
             let revision = process.consensus.config().borrow().revision;
             let before = self.newest.borrow_mut().insert(id, revision);
@@ -69,19 +65,12 @@ impl Simulation {
     }
 
     /// Checks that all nodes have the same state after the same log entry, including the history.
-    fn check_digest(&self, id: NodeId, state: &State) {
+    fn check_state(&self, id: NodeId, state: &State) {
         let Some(applied) = state.applied.as_ref().map(|applied| applied.index) else { return };
         if self.applied.borrow_mut().insert(id, applied) == Some(applied) {
             return;
         }
-        let mut hasher = DefaultHasher::new();
-        let hashed = state.records(|space, key, payload| {
-            (space, key, payload).hash(&mut hasher);
-            Ok::<_, Infallible>(())
-        });
-        let Ok(()) = hashed;
-        let digest = hasher.finish();
-        if *self.digests.borrow_mut().entry(applied).or_insert(digest) != digest {
+        if !self.states.borrow_mut().record(applied, state) {
             self.group.violate(format!("node {id} has another state than others after entry {applied}"));
         }
     }

@@ -23,6 +23,14 @@ use crate::{Consensus, Error};
 
 /// The timeout of a change to the cluster.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The most members that a growing cluster lets wait for their place in the Raft group. Each of them
+/// probes all members every second.
+const WAITING_MAX: usize = 8;
+/// From this number of nodes on, disks don't fail while the cluster grows. Each node would crash
+/// many times before the run has begun.
+const LARGE_FROM: usize = 8;
+/// How long a cluster may take to grow, in simulated milliseconds.
+const GROW_MS: u64 = 600_000;
 /// The disk operations that happen only when a node is started for the first time.
 const FIRST_STEPS: [&str; 5] =
     ["new mark create", "new mark write", "new mark sync", "new mark rename", "folder sync"];
@@ -93,6 +101,36 @@ impl Group {
             let step = FIRST_STEPS[usize::try_from(below(FIRST_STEPS.len() as u64)).unwrap_or_default()];
             self.members.borrow()[&id].disk.set_fuse(Fuse::Step(step, 1));
         }
+    }
+
+    /// Lets nodes join until the cluster has `count` members.
+    pub(super) async fn grow(&self, count: usize) {
+        let until = self.now() + GROW_MS;
+        while self.ids().len() < count {
+            let size = self.ids().len();
+            if self.now() > until {
+                return self.violate(format!("the cluster has grown to only {size} of {count} nodes"));
+            }
+            if size >= LARGE_FROM {
+                self.members.borrow().values().for_each(|member| member.disk.stop_failures());
+            }
+            let through = self.running().into_iter().map(|(_, process)| process.consensus).find(|node| {
+                let status = node.status();
+                size < status.voters.len() + status.learners.len() + WAITING_MAX
+            });
+            if let Some(through) = through
+                && self.join(&through).await.is_some()
+            {
+                continue;
+            }
+            // Voters may have crashed, or a node was admitted and the answer was lost.
+            for id in self.ids() {
+                self.restart(id, true).await;
+            }
+            self.update_members().await;
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        self.members.borrow().values().for_each(|member| member.disk.resume_failures());
     }
 
     /// Lets a new node join. Returns its id if it was admitted in time.
@@ -191,15 +229,17 @@ impl Group {
         .await;
     }
 
-    /// Lets restarted nodes announce that they run, as `node/src/tasks/listing.rs` does.
+    /// Lets restarted nodes announce that they run, as `node/src/tasks/listing.rs` does. They do
+    /// so at the same time, because each waits a second if there is no quorum.
     pub(super) async fn announce_starts(&self) {
-        for (node_id, process) in self.running() {
+        join_all(self.running().into_iter().map(|(node_id, process)| async move {
             let listed = process.consensus.cluster().borrow().nodes.get(&node_id).cloned();
-            let Some(listed) = listed.filter(|node| node.presence != Presence::Running) else { continue };
+            let Some(listed) = listed.filter(|node| node.presence != Presence::Running) else { return };
             let change =
                 ClusterChange::Update { node_id, node: Node { presence: Presence::Running, ..listed } };
             let _ = process.consensus.cluster_change(change, "sim", None, Duration::from_secs(1)).await;
-        }
+        }))
+        .await;
     }
 
     /// True if all members run, know each other and a leader, and expect no change of the voters.

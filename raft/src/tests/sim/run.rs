@@ -17,6 +17,7 @@ use super::{
     history::{Answer, Contents, History},
     runtime::{below, seed},
     seeds::read_number,
+    states::States,
 };
 use crate::{Consensus, Settings};
 
@@ -51,8 +52,7 @@ pub(super) struct Simulation {
     pub(super) newest: RefCell<BTreeMap<NodeId, Revision>>,
     /// The last applied entry of each node.
     pub(super) applied: RefCell<BTreeMap<NodeId, u64>>,
-    /// A hash of the whole state after each log entry after which a node was seen.
-    pub(super) digests: RefCell<BTreeMap<u64, u64>>,
+    pub(super) states: RefCell<States>,
     pub(super) guards: RefCell<Observed>,
     pub(super) values: Cell<u64>,
     pub(super) over: Cell<bool>,
@@ -98,7 +98,7 @@ impl Simulation {
             leaders: RefCell::default(),
             newest: RefCell::default(),
             applied: RefCell::default(),
-            digests: RefCell::default(),
+            states: RefCell::default(),
             guards: RefCell::default(),
             values: Cell::new(0),
             over: Cell::new(false),
@@ -114,10 +114,7 @@ impl Simulation {
         self.group.voters_max.set(Some(if below(3) == 0 { 5 } else { 3 }));
         self.group.zones.set(1 + below(3));
         self.group.form().await;
-        while (self.group.ids().len() as u64) < nodes {
-            let founder = self.group.running()[0].1.consensus.clone();
-            self.group.join(&founder).await;
-        }
+        Box::pin(self.group.grow(usize::try_from(nodes).expect("a number of nodes"))).await;
         if let Plant::Disk(liar) = self.plant {
             self.group.members.borrow().values().for_each(|member| member.disk.lie(liar));
         }
