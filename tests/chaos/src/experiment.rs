@@ -12,7 +12,7 @@ use std::{
 };
 
 use phalanx_tests::{
-    Admin, Keys, Member, Origin, Watch,
+    Admin, Cluster, Keys, Member, Origin, Watch,
     floating::FloatingIpState,
     history::{Pace, Recording},
     http,
@@ -135,6 +135,11 @@ impl Experiment {
     /// The relays between the nodes. The fault must require them.
     pub fn links(&self) -> &Links {
         self.nodes.links().expect("the fault requires relays")
+    }
+
+    /// The cluster of processes. The fault must require them.
+    pub fn processes(&mut self) -> &mut Cluster {
+        self.nodes.processes().expect("the fault requires processes")
     }
 
     /// The simulated disks. The fault must require them.

@@ -7,6 +7,7 @@ mod disk;
 mod distance;
 mod gossip;
 mod kill;
+mod lifecycle;
 mod membership;
 mod packet_loss;
 mod partition;
@@ -42,6 +43,8 @@ pub enum Requirement {
     Clocks,
     /// A previous release to upgrade from.
     BuildBefore,
+    /// Nodes that are processes of this machine.
+    Processes,
 }
 
 impl Requirement {
@@ -53,6 +56,7 @@ impl Requirement {
             Self::Relays => {
                 (platform == Platform::Containers(NetworkMode::Direct)).then_some("the nodes have no relays")
             }
+            Self::Processes => (!is_process).then_some("the fault needs nodes that are processes"),
             Self::Clocks if !is_process => Some("libfaketime does not work with static programs"),
             Self::Clocks => clock::library().is_none().then_some("libfaketime is not installed"),
             Self::BuildBefore if is_process => {
@@ -110,6 +114,7 @@ pub fn all() -> impl Iterator<Item = &'static Fault> {
         restart::FAULTS,
         membership::FAULTS,
         scaling::FAULTS,
+        lifecycle::FAULTS,
         gossip::FAULTS,
         upstream::FAULTS,
         snapshot::FAULTS,

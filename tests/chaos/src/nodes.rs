@@ -95,6 +95,11 @@ pub trait Nodes {
     /// The relays between nodes, or `None` if they are connected directly.
     fn links(&self) -> Option<&Links>;
 
+    /// The cluster of processes, or `None` if the nodes are containers.
+    fn processes(&mut self) -> Option<&mut Cluster> {
+        None
+    }
+
     /// Starts a new node without a cluster, and returns its index.
     fn add(&mut self) -> usize;
 
@@ -134,7 +139,7 @@ pub trait Nodes {
     /// Changes the release of a stopped node. Takes effect at its next start.
     fn set_build(&mut self, index: usize, build: &str);
 
-    /// Sets an environment variable of a stopped node. Takes effect at its next start.
+    /// Sets an environment variable of a node. Takes effect at its next start.
     fn set_variable(&mut self, index: usize, name: &str, value: &str);
 
     /// Cuts the link from one node to another for one protocol. The other direction stays open.

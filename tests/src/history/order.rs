@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::{Action, Condition, History, Operation, Outcome, Value};
+use crate::EPOCH_STRIDE;
 
 /// Returns all violations of the order of revisions.
 pub(super) fn check(history: &History) -> Vec<String> {
@@ -47,7 +48,9 @@ fn gaps(history: &History, commits: &Commits<'_>, problems: &mut Vec<String>) {
     let (Some((first, _)), Some((last, _))) = (commits.first_key_value(), commits.last_key_value()) else {
         return;
     };
-    let gaps = last - first + 1 - commits.len() as u64;
+    // The revisions that a restore skips are no gap.
+    let revisions = (last - first) % EPOCH_STRIDE + 1;
+    let gaps = revisions.saturating_sub(commits.len() as u64);
     let open = history.operations.iter().filter(|operation| operation.has_unknown_outcome()).count() as u64;
     if gaps > open {
         let gap = format!("{gaps} of the revisions {first} to {last} belong to no acknowledged write");

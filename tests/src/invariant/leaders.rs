@@ -3,19 +3,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Observed;
+use crate::EPOCH_STRIDE;
 
 /// Finds terms with two leaders, ids that two nodes have had, and ids that decrease or return after
 /// their removal.
 pub(super) fn check(observed: &Observed) -> Vec<String> {
     let mut problems = Vec::new();
-    let mut leaders = BTreeMap::<u64, (u64, &str)>::new();
+    let mut leaders = BTreeMap::<(u64, u64), (u64, &str)>::new();
     let mut holders = BTreeMap::<u64, &str>::new();
     let mut ids = BTreeMap::<&str, u64>::new();
     let mut known = BTreeMap::<(&str, u64), (BTreeSet<u64>, BTreeSet<u64>)>::new();
     for sample in &observed.reports.samples {
         let node = sample.node.as_str();
         if let Some(leader) = sample.leader {
-            let (first, by) = *leaders.entry(sample.term).or_insert((leader, node));
+            // A restored cluster may use a term of the old one again.
+            let epoch = sample.id / EPOCH_STRIDE;
+            let (first, by) = *leaders.entry((epoch, sample.term)).or_insert((leader, node));
             if first != leader {
                 let term = sample.term;
                 problems.push(format!(
@@ -60,6 +63,8 @@ mod tests {
     fn two_leaders_in_one_term_are_found() {
         assert_eq!(found(|samples| samples[1].leader = Some(2)), 1);
         assert_eq!(found(|samples| (samples[1].leader, samples[1].term) = (Some(2), 2)), 0);
+        let restored = EPOCH_STRIDE + 1;
+        assert_eq!(found(|samples| (samples[1].id, samples[1].leader) = (restored, Some(restored))), 0);
     }
 
     #[test]

@@ -65,7 +65,7 @@ pub(super) const FAULTS: &[Fault] = &[
 ];
 
 /// Adds this many nodes, and waits until they have their roles.
-fn grow(experiment: &mut Experiment, count: usize) {
+pub(super) fn grow(experiment: &mut Experiment, count: usize) {
     for _ in 0..count {
         let index = add(experiment);
         let (id, since) = (join(experiment, index, 0), Instant::now());

@@ -58,6 +58,10 @@ impl Nodes for Cluster {
         Some(self.links())
     }
 
+    fn processes(&mut self) -> Option<&mut Cluster> {
+        Some(self)
+    }
+
     fn add(&mut self) -> usize {
         self.add();
         self.nodes.len() - 1
