@@ -8,7 +8,8 @@ idle       what each node sends (IP packets of all protocols), how often its thr
 failovers  the time from a fault of the leader to the next successful change. A new change starts
            through a follower every 100 ms, whether or not the earlier ones have ended
 stuck      the same time for a leader that runs, but reaches only a minority of five voters, has a
-           blocked peer port, or loses its packets above 1,400 bytes while it has a change of 80 KB
+           blocked peer port, or loses its packets above 1,400 bytes while it has a change of 80 KB.
+           Each trial has a new cluster. "never" means that no change succeeded within 30 s
 distance   the time of a change, and the number of elections, with a long round trip between all nodes
 """
 import base64
@@ -16,15 +17,17 @@ import concurrent.futures
 import contextlib
 import itertools
 import json
+import math
 import random
 import statistics
 import sys
+import threading
 import time
 
 from harness import network
 from harness.client import TIMEOUT_S, Client
 from harness.nodes import Node, form_cluster, route
-from harness.processes import Failure, Process, check, enter, run, temporary_path, until
+from harness.processes import Failure, Process, check, enter, run, scope, temporary_path, until
 from harness.report import print_heading, print_row, show, time_ms
 from harness.sizes import add_size, size
 
@@ -37,6 +40,9 @@ FAILOVER_BARS = {"paused": 1.1, "partitioned": 1.1, "killed": 0.7}
 IDLE_BYTES_BAR = 2
 STUCK_BAR = 3
 LARGE_BYTES = 80_000
+# Changes that begin this soon after a leader gets stuck don't count. TCP sends without
+# acknowledgments until its first timeout, so etcd commits for 0.2 s more behind a blocked port.
+STUCK_AFTER_S = 1
 
 change_numbers = itertools.count()
 
@@ -60,7 +66,7 @@ class PhalanxNode(Node):
 
     def change_large(self):
         number = next(change_numbers)
-        routes = {f"r{number}-{n}": route(f"/{number}/{n}/{'x' * 200}") for n in range(LARGE_BYTES // 250)}
+        routes = {f"r{number}-{n}": route(f"/{random.randbytes(100).hex()}") for n in range(LARGE_BYTES // 250)}
         self.call("POST", "/v1/apply", {"document": json.dumps({"version": 1, "routes": routes})})
 
     def leadership(self):
@@ -96,7 +102,7 @@ class EtcdNode(Process):
         EtcdClient(self.host).call("POST", "/v3/kv/put", {"key": key, "value": key})
 
     def change_large(self):
-        value = base64.b64encode(bytes(LARGE_BYTES)).decode()
+        value = base64.b64encode(random.randbytes(LARGE_BYTES)).decode()
         EtcdClient(self.host).call("POST", "/v3/kv/put", {"key": value[:4], "value": value})
 
     def leadership(self):
@@ -105,13 +111,14 @@ class EtcdNode(Process):
 
 
 class Cluster:
-    def __init__(self, product, count):
+    def __init__(self, product, count, *options):
+        """`options` are for the nodes of Phalanx."""
         self.product, self.network = product, network.Network(count)
         hosts = self.network.hosts
         if product == "etcd":
             self.nodes = [EtcdNode(host, hosts) for host in hosts]
         else:
-            self.nodes = [PhalanxNode(host=host) for host in hosts]
+            self.nodes = [PhalanxNode(*options, host=host) for host in hosts]
             form_cluster(self.nodes)
 
     def roles(self):
@@ -144,8 +151,20 @@ def compare(values, bar):
     """Returns a text with the ratio of the value of Phalanx to that of etcd, if both were measured."""
     if len(values) < 2:
         return "not compared"
+    if math.inf in values:
+        return "ABOVE the bar: never" if values[0] == math.inf else "within the bar: etcd never recovers"
     ratio = values[0] / values[1]
     return f"{ratio:.2f} × etcd, {'within' if ratio <= bar else 'ABOVE'} the bar of {bar}"
+
+
+def print_times(what, trials, bar):
+    """Prints a row with the median and the range of each product. A trial has one time for each."""
+    def text(seconds):
+        return "never" if seconds == math.inf else f"{seconds:.2f} s"
+
+    times = list(zip(*trials))
+    cells = (f"{text(statistics.median(own))} ({text(min(own))} to {text(max(own))})" for own in times)
+    print_row(what, *cells, compare([statistics.median(own) for own in times], bar))
 
 
 def idle(options, clusters):
@@ -184,23 +203,29 @@ def time_failover(cluster, fault, pool):
     """Returns the seconds from a fault of the leader until a change that began after it succeeds."""
     leader, followers = cluster.roles()
     with {"paused": leader.frozen(), "partitioned": leader.host.partitioned(), "killed": killed(leader)}[fault]:
-        return time_next_change(cluster, random.choice(followers), pool)
+        seconds = time_next_change(random.choice(followers), pool)
+    check(seconds < math.inf, f"{cluster.product} has no leader any more")
+    return seconds
 
 
-def time_next_change(cluster, follower, pool):
-    """Returns the seconds until a change through this follower succeeds."""
+def time_next_change(follower, pool, counts_after_s=0):
+    """Returns the seconds until a change through this follower succeeds, or infinity after the timeout.
+
+    Changes that begin in the first `counts_after_s` seconds are sent, but don't count.
+    """
     start, successes = time.monotonic(), []
 
     def change():
+        counts = time.monotonic() >= start + counts_after_s
         follower.change()
-        successes.append(time.monotonic())
+        if counts:
+            successes.append(time.monotonic())
 
-    while not successes:
-        check(time.monotonic() < start + FAILOVER_TIMEOUT_S, f"{cluster.product} has no leader any more")
+    while not successes and time.monotonic() < start + FAILOVER_TIMEOUT_S:
         # The pool keeps the errors of the changes that fail.
         pool.submit(change)
         time.sleep(CHANGE_INTERVAL_S)
-    return min(successes) - start
+    return min(successes, default=math.inf) - start
 
 
 def failovers(options, clusters):
@@ -209,49 +234,64 @@ def failovers(options, clusters):
     for fault in options.fault or size(FAILOVER_BARS, ["killed"]):
         # The products take turns, so that other load on the machine affects both.
         trials = [[time_failover(cluster, fault, pool) for cluster in clusters] for _ in range(options.failovers)]
-        times = list(zip(*trials))
-        cells = (f"{statistics.median(own):.2f} s ({min(own):.2f} to {max(own):.2f})" for own in times)
-        print_row(fault, *cells, compare([statistics.median(own) for own in times], FAILOVER_BARS[fault]))
+        print_times(fault, trials, FAILOVER_BARS[fault])
 
 
 @contextlib.contextmanager
 def minority(cluster, leader, followers, _pool):
     """One follower is down, and the leader reaches only the first of the other three."""
     cut = [{leader.host, follower.host} for follower in followers[1:3]]
-    with killed(followers[3]), cluster.network.dropping(lambda sender, receiver, _: {sender, receiver} in cut):
+    followers[3].stop()
+    with cluster.network.dropping(lambda sender, receiver, _: {sender, receiver} in cut):
         yield
 
 
 def blocked_port(cluster, leader, _followers, _pool):
+    """Drops TCP to the leader's peer port, also on open connections. The leader's own connections work."""
     return cluster.network.dropping(
         lambda _, receiver, packet: receiver is leader.host and network.tcp_destination(packet) == leader.peer_port)
 
 
 @contextlib.contextmanager
 def wrong_mtu(cluster, leader, _followers, pool):
+    """Drops the leader's packets above 1,400 bytes. The block begins when a large change loses the first."""
+    # etcd 3.4 rarely replaces such a leader within the timeout.
+    has_dropped = threading.Event()
+
+    def drops(sender, _receiver, packet):
+        is_dropped = sender is leader.host and len(packet) > 1_400
+        if is_dropped:
+            has_dropped.set()
+        return is_dropped
+
     # This shows that the change is valid, and opens the connections that large changes use.
     leader.change_large()
-    with cluster.network.dropping(lambda sender, _, packet: sender is leader.host and len(packet) > 1_400):
+    with cluster.network.dropping(drops):
         pool.submit(leader.change_large)
-        # The small changes must come after the large one in the leader's log.
-        time.sleep(0.3)
+        check(has_dropped.wait(FAILOVER_TIMEOUT_S), f"{cluster.product} has sent no large packet")
         yield
 
 
-def stuck(options, clusters):
-    def trial(cluster, fault):
+def time_stuck_leader(product, fault):
+    """Returns the seconds from the fault to the next change, in a cluster that has had no other fault."""
+    count = 5 if fault is minority else 3
+    with scope():
+        # The pool ends after the nodes, so it does not wait for changes that hang.
+        pool = enter(concurrent.futures.ThreadPoolExecutor(int(FAILOVER_TIMEOUT_S / CHANGE_INTERVAL_S) + 1))
+        cluster = Cluster(product, count, "--voters-max", count)
+        if product == "phalanx":
+            until(lambda: cluster.nodes[0].call("GET", "/v1/cluster")["tolerates"] == count // 2)
         leader, followers = cluster.roles()
         with fault(cluster, leader, followers, pool):
-            return time_next_change(cluster, followers[0], pool)
+            return time_next_change(followers[0], pool, STUCK_AFTER_S)
 
-    pool = enter(concurrent.futures.ThreadPoolExecutor(int(FAILOVER_TIMEOUT_S / CHANGE_INTERVAL_S)))
-    print_heading(f"stuck leader, {options.stuck_leaders} times", *(cluster.product for cluster in clusters), "medians")
-    for fault in size([blocked_port, wrong_mtu, minority], [blocked_port]):
-        if fault is minority:
-            clusters = [Cluster(cluster.product, 5) for cluster in clusters]
-        times = list(zip(*([trial(cluster, fault) for cluster in clusters] for _ in range(options.stuck_leaders))))
-        cells = (f"{statistics.median(own):.2f} s ({min(own):.2f} to {max(own):.2f})" for own in times)
-        print_row(fault.__name__.replace("_", " "), *cells, compare(list(map(statistics.median, times)), STUCK_BAR))
+
+def stuck(options, clusters):
+    products = [cluster.product for cluster in clusters]
+    print_heading(f"stuck leader, {options.stuck_leaders} times", *products, "medians")
+    for fault in size([minority, blocked_port, wrong_mtu], [blocked_port]):
+        trials = [[time_stuck_leader(product, fault) for product in products] for _ in range(options.stuck_leaders)]
+        print_times(fault.__name__.replace("_", " "), trials, STUCK_BAR)
 
 
 def measure_distance(cluster, round_trip_ms, count):
