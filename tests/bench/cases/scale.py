@@ -1,4 +1,5 @@
 """What a node needs as the cluster and the config grow: the figures of docs/reference/scale.md."""
+import contextlib
 import itertools
 import json
 import random
@@ -6,14 +7,16 @@ import statistics
 import time
 
 from harness import network
-from harness.client import TIMEOUT_S, Client
+from harness.client import TIMEOUT_S, Client, encode_request
 from harness.nodes import ONE_WORKER, Node, find_leader, form_cluster, route, start_cluster, start_node, upstream
-from harness.processes import check, scope, temporary_file, until
-from harness.report import print_heading, print_row
+from harness.processes import check, enter, scope, temporary_file, until
+from harness.report import print_heading, print_row, show
 from harness.sizes import add_size, size
 
 VOTERS = size(5, 3)
 REQUESTS_PER_S = size(200, 20)
+# Nodes report more in some parts of a limit's period, so the load runs for whole periods.
+PERIOD_S = size(60, 1)
 UPSTREAMS = size(1_000, 2)
 # Work that follows a change of the cluster is not idle work.
 SETTLE_S = size(10, 0)
@@ -23,10 +26,11 @@ MEMORY_SETTLE_S = size(15, 0)
 
 def add_options(parser):
     add_size(parser, "--nodes", 25, 4, "nodes of the large cluster")
-    add_size(parser, "--seconds", 15, 1, "seconds of each measurement of a cluster")
+    add_size(parser, "--seconds", 15, 1, "seconds of each measurement of an idle cluster")
     add_size(parser, "--keys", 2_000, 10, "keys of the rate limit")
     add_size(parser, "--routes", 100_000, 10, "routes of the large config")
     add_size(parser, "--consumers", 100_000, 10, "consumers of the large config")
+    add_size(parser, "--memory-keys", 100_000, 10, "keys of the rate limit whose memory is measured")
 
 
 class HostClient(Client):
@@ -77,26 +81,45 @@ def measure_idle(options, nodes):
 
 
 def print_rates(what, rates, nodes):
-    if nodes:
-        sent, cpu = map(statistics.mean, zip(*(rates[node] for node in nodes)))
-        print_row(what, f"{sent / 1000:.1f}", f"{cpu:.2f}")
+    """Prints the means of these nodes, if there are any. Returns the bytes sent per second."""
+    if not nodes:
+        return None
+    sent, cpu = map(statistics.mean, zip(*(rates[node] for node in nodes)))
+    print_row(what, f"{sent / 1000:.1f}", f"{cpu:.2f}")
+    return sent
 
 
 def idle(options):
     if not has_network(options):
         return
     print_heading("idle node", "sent, kB/s", "% of a core")
+    sent = {}
     for count in VOTERS, options.nodes:
         with scope():
             leader, voters, others = start_on_network(count)
             rates = measure_idle(options, [leader, *voters, *others])
-            for role, nodes in ("leader", [leader]), ("follower", voters + others), ("follower that votes", voters):
+            roles = {"leader": [leader], "follower that votes": voters, "follower without a vote": others}
+            for role, nodes in roles.items():
                 print_rates(f"{role}, {count} nodes", rates, nodes)
+            sent[f"{count} nodes"] = print_rates(f"mean follower, {count} nodes", rates, voters + others)
             if others:
                 for node in [leader, *voters][:VOTERS // 2 + 1]:
                     node.stop()
-                running = voters[VOTERS // 2:] + others
-                print_rates(f"follower without a quorum, {count} nodes", measure_idle(options, running), running)
+                what, voters = f"{count} nodes, no quorum", voters[VOTERS // 2:]
+                rates = measure_idle(options, voters + others)
+                print_rates(f"follower that votes, {what}", rates, voters)
+                print_rates(f"follower without a vote, {what}", rates, others)
+                sent[what] = print_rates(f"mean follower, {what}", rates, voters + others)
+    print()
+    smallest = sent.pop(f"{VOTERS} nodes")
+    for what, value in sent.items():
+        show(f"bytes of the mean follower with {what}, against {VOTERS} nodes", f"{value / smallest:.1f} ×")
+
+
+def apply_limit(node, requests, period):
+    """Adds a route with a rate limit for each value of the header `x-key`."""
+    policy = {"type": "rate-limit", "by": {"header": "x-key"}, "limit": {"requests": requests, "per": period}}
+    node.apply(policies={"limit": policy}, routes={"limited": route("/", policies=["limit"])})
 
 
 def limits(options):
@@ -104,26 +127,26 @@ def limits(options):
         return
     leader, voters, others = start_on_network(options.nodes)
     nodes = [leader, *voters, *others]
-    policy = {"type": "rate-limit", "by": {"header": "x-key"}, "limit": {"requests": 100, "per": "1m"}}
-    leader.apply(policies={"limit": policy}, routes={"limited": route("/", policies=["limit"])})
-    clients = itertools.cycle([HostClient(node) for node in nodes])
+    apply_limit(leader, 100, "1m")
+    clients, counts = itertools.cycle([HostClient(node) for node in nodes]), []
 
-    def send(keys):
-        start = time.monotonic()
-        for number, key in enumerate(keys):
-            time.sleep(max(0, start + number / REQUESTS_PER_S - time.monotonic()))
-            next(clients).fetch("/", {"x-key": str(key)})
+    def send_for_a_period():
+        start, count = time.monotonic(), 0
+        while time.monotonic() < start + PERIOD_S:
+            next(clients).fetch("/", {"x-key": str(random.randrange(options.keys))})
+            count += 1
+            time.sleep(max(0, start + count / REQUESTS_PER_S - time.monotonic()))
+        counts.append(count)
 
     quiet = measure_idle(options, nodes)
-    # The first request of a key is not the steady state.
-    send(range(options.keys))
-    keys, start = random.choices(range(options.keys), k=REQUESTS_PER_S * options.seconds), time.monotonic()
-    busy = measure_rates(nodes, lambda: send(keys))
-    rate = len(keys) / (time.monotonic() - start)
-    extra = sum(busy[node][0] - quiet[node][0] for node in nodes)
-    print_heading("rate limit", "requests/s", "more sent by one node, kB/s", "between all nodes, bytes per request")
-    print_row(f"{options.nodes} nodes, {options.keys:,} keys", f"{rate:.0f}", f"{extra / len(nodes) / 1000:.1f}",
-              f"{extra / rate:,.0f}")
+    print_heading(f"rate limit, {options.nodes} nodes, {options.keys:,} keys", "requests/s",
+                  "more sent by one node, kB/s", "more % of a core", "between all nodes, bytes per request")
+    for what in "first period", "steady state":
+        busy = measure_rates(nodes, send_for_a_period)
+        sent, cpu = (sum(busy[node][column] - quiet[node][column] for node in nodes) for column in (0, 1))
+        rate = counts[-1] / PERIOD_S
+        print_row(what, f"{rate:.0f}", f"{sent / len(nodes) / 1000:.1f}", f"{cpu / len(nodes):.2f}",
+                  f"{sent / rate:,.0f}")
 
 
 def write_document(**sections):
@@ -176,19 +199,39 @@ def changes(options):
     print_row("restart", "", "", "", f"{restart / 1e6:.1f} s")
 
 
+def send_keys(node, keys):
+    """Sends a request for each key. Pipelining saves most of the time."""
+    client = enter(contextlib.closing(node.client()))
+    client.connect()
+    for first in range(0, len(keys), 100):
+        batch, received = keys[first:first + 100], b""
+        client.sock.sendall(b"".join(encode_request("/", {"x-key": key}) for key in batch))
+        while received.count(b"\r\n\r\n") < len(batch):
+            chunk = client.sock.recv(65_536)
+            check(chunk, "the node has closed the connection")
+            received += chunk
+        check(received.count(b"HTTP/1.1 200") == len(batch), f"a request has failed: {received[:500]}")
+
+
 def memory(options):
     documents = {"empty": write_document()}
     for count in options.routes // 10, options.routes:
         documents[f"{count:,} routes"] = write_routes(count)
     documents[f"{options.consumers:,} consumers"] = write_document(
         consumers={f"c{n}": {} for n in range(options.consumers)})
-    print_heading("config", "memory, MB", "peak during the apply, MB")
+    nodes = {}
     for what, document in documents.items():
-        with scope():
-            node = start_node(*ONE_WORKER)
-            apply(node, document)
-            time.sleep(MEMORY_SETTLE_S)
-            print_row(what, f"{node.memory_mb():.0f}", f"{node.memory_mb('VmHWM'):.0f}")
+        nodes[what] = start_node(*ONE_WORKER)
+        apply(nodes[what], document)
+    for count in size(1_000, 1), options.memory_keys:
+        node = nodes[f"{count:,} rate limit keys"] = start_node(*ONE_WORKER)
+        # No key expires before the measurement.
+        apply_limit(node, 100, "1h")
+        send_keys(node, range(count))
+    time.sleep(MEMORY_SETTLE_S)
+    print_heading("one node", "memory, MB", "peak, MB")
+    for what, node in nodes.items():
+        print_row(what, f"{node.memory_mb():.1f}", f"{node.memory_mb('VmHWM'):.1f}")
 
 
 PARTS = [idle, limits, changes, memory]
