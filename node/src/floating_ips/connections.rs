@@ -15,28 +15,47 @@ use base::hex;
 const OPEN_STATES: [&str; 6] = ["01", "03", "04", "08", "09", "0B"];
 /// A handover may cut a request that takes longer.
 const LONG_MS: u64 = 2_000;
+/// The columns that count unanswered retransmissions, and unanswered keepalive or window probes.
+const UNANSWERED_COLUMNS: [usize; 2] = [6, 8];
 
 /// Returns the addresses that have no open connection at these ports. Blocks. If the table can't
 /// be read, it returns none, so that a handover takes its full time.
 pub(super) fn without_connections(mut addresses: BTreeSet<IpAddr>, ports: &[u16]) -> BTreeSet<IpAddr> {
-    let is_read = scan(ports, |local, _| {
-        addresses.remove(&local.ip());
+    let is_read = scan(|Connection { local, .. }| {
+        if ports.contains(&local.port()) {
+            addresses.remove(&local.ip());
+        }
         !addresses.is_empty()
     });
     if is_read { addresses } else { BTreeSet::new() }
 }
 
+/// Returns the remote addresses that have open connections, of which none is stalled. Blocks.
+/// One stalled connection is enough, because idle ones look healthy long after their path has failed.
+pub(super) fn answering_peers() -> BTreeSet<SocketAddr> {
+    let (mut healthy, mut stalled) = (BTreeSet::new(), BTreeSet::new());
+    scan(|Connection { remote, is_stalled, .. }| {
+        let peers = if is_stalled { &mut stalled } else { &mut healthy };
+        peers.insert(remote);
+        true
+    });
+    &healthy - &stalled
+}
+
 /// When each open connection starts to count as long, by its local and remote address.
 #[derive(Default)]
-pub(super) struct Ages(Option<HashMap<(SocketAddr, String), u64>>);
+pub(super) struct Ages(Option<HashMap<(SocketAddr, SocketAddr), u64>>);
 
 impl Ages {
     /// Returns the addresses with a long connection. Blocks. The connections of the first call count
     /// as long, because their age is unknown.
     pub(super) fn find_long(&mut self, ports: &[u16], now_ms: u64) -> BTreeSet<IpAddr> {
         let (mut open, mut long) = (HashMap::new(), BTreeSet::new());
-        scan(ports, |local, remote| {
-            let key = (local, remote.to_owned());
+        scan(|Connection { local, remote, .. }| {
+            if !ports.contains(&local.port()) {
+                return true;
+            }
+            let key = (local, remote);
             let long_at =
                 self.0.as_ref().map_or(0, |known| known.get(&key).copied().unwrap_or(now_ms + LONG_MS));
             long.extend((long_at <= now_ms).then_some(local.ip()));
@@ -48,15 +67,12 @@ impl Ages {
     }
 }
 
-/// Calls `visit` with the local and the remote address of each open connection at these ports, until
-/// it returns `false`. Returns `false` if the table can't be read.
-fn scan(ports: &[u16], mut visit: impl FnMut(SocketAddr, &str) -> bool) -> bool {
+/// Calls `visit` with each open connection, until it returns `false`. Returns `false` if the table
+/// can't be read.
+fn scan(mut visit: impl FnMut(Connection) -> bool) -> bool {
     let mut read = |path| -> io::Result<()> {
         for line in BufReader::new(File::open(path)?).lines() {
-            let line = line?;
-            if let Some(local) = open_local_address(&line).filter(|local| ports.contains(&local.port()))
-                && !visit(local, line.split_ascii_whitespace().nth(2).unwrap_or_default())
-            {
+            if parse_open(&line?).is_some_and(|connection| !visit(connection)) {
                 break;
             }
         }
@@ -68,12 +84,25 @@ fn scan(ports: &[u16], mut visit: impl FnMut(SocketAddr, &str) -> bool) -> bool 
     matches!(scanned, Ok(Ok(()) | Err(io::ErrorKind::NotFound)))
 }
 
-/// Returns the local address in a line of the table, if the connection is open
+struct Connection {
+    local: SocketAddr,
+    remote: SocketAddr,
+    /// True if at least two attempts in a row have no answer. A single one may be in flight.
+    is_stalled: bool,
+}
+
+/// Parses a line of the table, if the connection is open
 /// (`Documentation/networking/proc_net_tcp.rst` of Linux).
-fn open_local_address(line: &str) -> Option<SocketAddr> {
-    let mut columns = line.split_ascii_whitespace();
-    let (ip, port) = columns.nth(1)?.split_once(':')?;
-    columns.nth(1).filter(|state| OPEN_STATES.contains(state))?;
+fn parse_open(line: &str) -> Option<Connection> {
+    let column = |index: usize| line.split_ascii_whitespace().nth(index);
+    column(3).filter(|state| OPEN_STATES.contains(state))?;
+    let mut unanswered = UNANSWERED_COLUMNS.into_iter().filter_map(column);
+    let is_stalled = unanswered.any(|count| !matches!(count.trim_start_matches('0'), "" | "1"));
+    Some(Connection { local: parse_address(column(1)?)?, remote: parse_address(column(2)?)?, is_stalled })
+}
+
+fn parse_address(text: &str) -> Option<SocketAddr> {
+    let (ip, port) = text.split_once(':')?;
     // The kernel prints each four bytes as a number in the byte order of the machine.
     let words = hex::decode(&ip.to_ascii_lowercase())?;
     let octets: Vec<u8> =
@@ -116,9 +145,31 @@ mod tests {
     #[test]
     #[cfg(target_endian = "little")]
     fn an_ipv4_client_of_an_ipv6_listener_has_its_ipv4_address() {
-        let line =
-            |state| format!("0: 0000000000000000FFFF0000640200C0:0050 00:C000 {state} 00000000:00000000");
-        assert_eq!(open_local_address(&line("04")), "192.0.2.100:80".parse().ok());
-        assert_eq!(open_local_address(&line("06")), None);
+        let line = |state| {
+            format!("0: 0000000000000000FFFF0000640200C0:0050 010200C0:C000 {state} 00000000:00000000")
+        };
+        assert_eq!(parse_open(&line("04")).map(|open| open.local), "192.0.2.100:80".parse().ok());
+        assert!(parse_open(&line("06")).is_none());
+    }
+
+    #[test]
+    fn a_connection_is_stalled_after_two_unanswered_retransmissions_or_probes() {
+        for (retransmissions, probes, expected) in
+            [(0, 0, false), (1, 1, false), (2, 0, true), (10, 0, true), (0, 2, true)]
+        {
+            let start = "0: 0100007F:C000 0200007F:0050 01 00000200:00000000 01:00000014";
+            let line = format!("{start} {retransmissions:08X} 1000 {probes} 4711");
+            assert_eq!(parse_open(&line).unwrap().is_stalled, expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn a_target_that_refuses_new_connections_answers_while_it_has_an_open_one() {
+        let listener = TcpListener::bind("127.0.71.1:0").unwrap();
+        let target = listener.local_addr().unwrap();
+        assert!(!answering_peers().contains(&target));
+        let _ends = (TcpStream::connect(target).unwrap(), listener.accept().unwrap());
+        drop(listener);
+        assert!(answering_peers().contains(&target));
     }
 }

@@ -1,7 +1,8 @@
 //! Judges whether other nodes would serve clients better, because they reach more targets (ADR 0142).
 //!
 //! Failed requests and health checks only start a comparison. The nodes' own TCP connections decide
-//! it. Clients can overload a target, so failed connections count only while no request succeeds.
+//! it. Clients can overload a target, so failed connections count only while no request succeeds,
+//! and the target answers on no open connection.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,6 +18,7 @@ use model::{Name, NodeId};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 
+use super::connections::answering_peers;
 use crate::{
     cluster::{
         member::Member,
@@ -113,7 +115,11 @@ pub(crate) async fn watch(node: Arc<Node>, member: Arc<Member>) {
             _ => Vec::new(),
         };
         let names = if peers.is_empty() { Vec::new() } else { choose_upstreams(&node, &unreached) };
-        let (own, answers) = ask(&node, &member, &peers, &names).await;
+        let (mut own, answers) = ask(&node, &member, &peers, &names).await;
+        // The kernel's table can be large, so it is read only if it can change the result.
+        if answers.iter().any(|theirs| wins(theirs, &own)) {
+            excuse_connected(&node, &names, &mut own).await;
+        }
         let previous = std::mem::take(&mut scores);
         for (id, theirs) in peers.into_iter().zip(answers) {
             scores.insert(id, next_score(previous.get(&id).copied().unwrap_or(0), &own, &theirs));
@@ -175,11 +181,26 @@ async fn ask(
     (own.unwrap_or_default(), answers.into_iter().map(Result::unwrap_or_default).collect())
 }
 
+/// Discards the failures of upstreams that still answer on open connections. One client can fill a
+/// target's limit for each source, and the target then refuses or drops only this node's probe.
+async fn excuse_connected(node: &Node, names: &[Name], own: &mut [Reach]) {
+    let answering = tokio::task::spawn_blocking(answering_peers).await.unwrap_or_default();
+    let Ok(plan) = node.with_gateway(Gateway::plan) else { return };
+    for (name, reach) in names.iter().zip(own) {
+        let mut endpoints = plan.upstream(name).into_iter().flat_map(|upstream| upstream.endpoints.all());
+        if *reach == Some(false) && endpoints.any(|endpoint| answering.contains(&endpoint.address)) {
+            *reach = None;
+        }
+    }
+}
+
+/// True if `one` reaches an upstream that `other` does not.
+fn wins(one: &[Reach], other: &[Reach]) -> bool {
+    one.iter().zip(other).any(|pair| pair == (&Some(true), &Some(false)))
+}
+
 /// Returns the score of another node after a round. The node is better from [`WINS_MIN`] on.
 fn next_score(score: u32, own: &[Reach], theirs: &[Reach]) -> u32 {
-    let wins = |one: &[Reach], other: &[Reach]| {
-        one.iter().zip(other).any(|pair| pair == (&Some(true), &Some(false)))
-    };
     match (wins(theirs, own), wins(own, theirs)) {
         (true, false) if score + 1 >= WINS_MIN => WINS_MIN + HOLD_ROUNDS,
         (true, false) => score + 1,
