@@ -139,18 +139,20 @@ impl Runner {
         }
     }
 
-    /// Joins the cluster of a member that calls, or of one of the nodes in `join`. If there is none,
-    /// the first node forms it, but only with `bootstrap = "auto"`.
+    /// Joins the cluster of a member that calls, of one of the nodes in `join`, or of a former
+    /// member. If there is none, the first node forms it, but only with `bootstrap = "auto"`.
     async fn discover(self: &Arc<Self>, calls: &Calls) {
         let (nodes, began) = (&self.node.settings.join, Instant::now());
         let is_own = |node: &&String| Some(*node) == self.node.settings.advertise.as_ref();
+        let former = rejoin::former_members(&self.node.settings.data);
         let may_form = self.node.settings.bootstrap == Bootstrap::Auto
             && nodes.first().as_ref().is_some_and(is_own)
+            && former.is_empty()
             && !rejoin::has_old_data(&self.node.settings.data);
         while self.node.member.get().is_none() {
             let (mut without_cluster, mut has_found_member) = (0, false);
             let caller = calls.caller().filter(|caller| !nodes.contains(caller));
-            for address in caller.iter().chain(nodes).filter(|node| !is_own(node)) {
+            for address in caller.iter().chain(nodes).chain(&former).filter(|node| !is_own(node)) {
                 match self.accept(address, &Invitation::Secret(calls), None).await {
                     Ok(_) => return,
                     Err(error) => {

@@ -7,7 +7,7 @@ use std::{env, fs, io, os::unix::process::CommandExt, path::Path, process::Comma
 
 use anyhow::Context;
 use cluster_proto::peer::{EvictionRequest, join_client::JoinClient};
-use model::NodeId;
+use model::{NodeId, cluster::Cluster};
 use tokio::time::{sleep, timeout};
 
 use super::Runner;
@@ -18,11 +18,13 @@ use crate::{
 
 /// The marker, with the id of the removed member.
 pub(super) const MARKER_FILE: &str = "removed.json";
+/// The addresses of the other members at the time of the last removal.
+const ADDRESSES_FILE: &str = "former-members.json";
 /// The name prefix of directories with old data.
 const OLD_DIR_PREFIX: &str = "removed-";
 /// Entries of the data directory that stay, at least in part.
-const PRESERVED_ENTRIES: [&str; 5] =
-    [MARKER_FILE, super::restored::MOVE_FILE, "lock", traffic::FOLDER, "lost+found"];
+const PRESERVED_ENTRIES: [&str; 6] =
+    [MARKER_FILE, ADDRESSES_FILE, super::restored::MOVE_FILE, "lock", traffic::FOLDER, "lost+found"];
 /// How often a node checks whether it was removed.
 const INTERVAL: Duration = Duration::from_millis(200);
 /// The time between two requests about an eviction, and the time limit for each.
@@ -40,13 +42,27 @@ impl Runner {
         if !has_resumed || self.node.lease.age().is_some() {
             wait_until_evicted(&member).await;
         }
-        let marker = self.node.settings.data.join(MARKER_FILE);
-        let reason = match identity::write_file(&marker, &member.identity.node_id) {
+        let cluster = member.consensus.cluster().borrow().clone();
+        let reason = match mark_removed(&self.node.settings.data, &cluster, member.identity.node_id) {
             Ok(()) => "this node was removed from its cluster. It restarts, and joins again".to_owned(),
             Err(error) => error.to_string(),
         };
         self.failed.send_replace(Some(reason));
     }
+}
+
+/// Stores the addresses of the other members, and then the marker.
+fn mark_removed(data: &Path, cluster: &Cluster, me: NodeId) -> Result<(), identity::Error> {
+    let others = member::others(cluster, me).into_iter().filter_map(|id| cluster.nodes.get(&id));
+    let addresses: Vec<&String> = others.map(|node| &node.address).collect();
+    identity::write_file(&data.join(ADDRESSES_FILE), &addresses)?;
+    identity::write_file(&data.join(MARKER_FILE), &me)
+}
+
+/// Returns the addresses of the members that this node knew when it was removed. They are only
+/// hints, so a file that can't be read counts as empty.
+pub(super) fn former_members(data: &Path) -> Vec<String> {
+    identity::read_file(&data.join(ADDRESSES_FILE)).ok().flatten().unwrap_or_default()
 }
 
 /// Asks the other members in turn, until one says that this node was evicted.
@@ -142,7 +158,21 @@ fn move_entries(data: &Path, old: &Path, preserved: &[&str]) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use model::cluster::Node;
+
     use super::*;
+
+    #[test]
+    fn a_node_that_rejoins_remembers_the_addresses_of_the_other_members() {
+        let (dir, mut cluster) = (tempfile::tempdir().unwrap(), Cluster::default());
+        for id in 1..=3 {
+            cluster.nodes.insert(NodeId(id), Node { address: format!("gw{id}:7000"), ..Node::default() });
+        }
+        mark_removed(dir.path(), &cluster, NodeId(2)).unwrap();
+        set_old_data_aside(dir.path(), "gw").unwrap();
+        assert!(has_old_data(dir.path()));
+        assert_eq!(former_members(dir.path()), ["gw1:7000", "gw3:7000"]);
+    }
 
     #[test]
     fn a_node_that_rejoins_keeps_only_the_copies_of_statistics() {
