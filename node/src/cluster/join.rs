@@ -280,7 +280,10 @@ fn answer<'a, R>(
                 biased;
                 Some(ended) = handshakes.join_next_with_id() => {
                     let ended = ended.map_or_else(|error| error.id(), |(id, ())| id);
-                    limiter.remove(|task| task.id() == ended);
+                    // The limiter no longer tracks the handshakes that it has evicted.
+                    if limiter.remove(|task| task.id() == ended).is_none() && let Some(calls) = calls {
+                        calls.record_drop();
+                    }
                 }
                 accepted = listener.accept() => match accepted {
                     Ok((stream, from)) => {

@@ -169,7 +169,11 @@ impl Runner {
             // A member without a leader can't admit nodes, but has the config from which an admin
             // can restore the cluster. A cluster that has moved to other addresses calls this node.
             let is_uncalled = began.elapsed() >= join::LISTEN_TIME && calls.caller().is_none();
-            if may_form && is_uncalled && !has_found_member && without_cluster >= nodes.len() / 2 {
+            if may_form && calls.may_have_missed_call() {
+                tracing::warn!(
+                    "no cluster is formed while a flood on the peer port may hide an existing one"
+                );
+            } else if may_form && is_uncalled && !has_found_member && without_cluster >= nodes.len() / 2 {
                 match self.bootstrap_init().await {
                     Ok(()) => return,
                     Err(error) => tracing::warn!(%error, "no cluster was formed yet"),

@@ -4,7 +4,10 @@
 //! A call is a TLS connection to the peer port, on which a voter sends its address and a proof that
 //! it has the join secret.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -37,16 +40,28 @@ const BYTES_MAX: u64 = 512;
 pub(crate) struct Calls {
     pub(super) secret: JoinSecret,
     caller: Arc<Mutex<Option<String>>>,
+    /// When a connection was last dropped for lack of handshake slots.
+    dropped_at: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Calls {
     pub(crate) fn new(secret: JoinSecret) -> Self {
-        Self { secret, caller: Arc::default() }
+        Self { secret, caller: Arc::default(), dropped_at: Arc::default() }
     }
 
     /// The address of the last member that has called.
     pub(crate) fn caller(&self) -> Option<String> {
         self.caller.lock().clone()
+    }
+
+    /// Records that a connection was dropped for lack of handshake slots. It may have been a call.
+    pub(super) fn record_drop(&self) {
+        *self.dropped_at.lock() = Some(Instant::now());
+    }
+
+    /// True if a connection was dropped within the last [`LISTEN_TIME`].
+    pub(crate) fn may_have_missed_call(&self) -> bool {
+        self.dropped_at.lock().is_some_and(|time| time.elapsed() < LISTEN_TIME)
     }
 
     /// Records the call on this connection. Returns `None` if there is no valid one.
@@ -105,7 +120,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::cluster::join::answer_without_cluster;
+    use crate::cluster::join::{HANDSHAKES_MAX, answer_without_cluster};
 
     #[tokio::test]
     async fn only_a_call_with_the_join_secret_counts() {
@@ -122,5 +137,24 @@ mod tests {
             () = answer_without_cluster(&listener, &calls).unwrap() => {}
         }
         assert_eq!(calls.caller().as_deref(), Some("member:7000"));
+        assert!(!calls.may_have_missed_call());
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_is_dropped_in_a_flood_may_have_been_a_call() {
+        let calls = Calls::new(JoinSecret::new(&"a".repeat(32)).unwrap());
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let flooding = async {
+            let mut idle = Vec::new();
+            while !calls.may_have_missed_call() {
+                assert!(idle.len() < 16 * HANDSHAKES_MAX, "no drop was recorded");
+                idle.push(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::select! {
+            () = flooding => {}
+            () = answer_without_cluster(&listener, &calls).unwrap() => {}
+        }
     }
 }
