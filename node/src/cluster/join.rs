@@ -136,7 +136,7 @@ pub(crate) async fn join(
 }
 
 /// Asks the cluster at `address` for its id and epoch, without joining it. Fails unless the cluster
-/// accepts the token.
+/// accepts the token, the address and the feature level, and can connect back to this member.
 pub(crate) async fn dry_run(
     address: &str,
     token: &str,

@@ -53,6 +53,8 @@ impl Runner {
         let other = match join::dry_run(address, token, &self.node.info(advertise.clone()), own).await {
             Ok(other) if other.cluster_id == own.cluster_id && other.epoch > own.epoch => other,
             Err(error) if !member.consensus.status().quorum => return Err(error),
+            // The cluster refuses the address or the feature level, or can't connect back.
+            Err(error @ Error::Refused { code: Code::Invalid | Code::Conflict, .. }) => return Err(error),
             // For example a repeated join, whose token has expired.
             _ => return Ok(false),
         };

@@ -137,9 +137,6 @@ impl<G: Group> JoinService<G> {
         let cluster = self.cluster.borrow().clone();
         let digest = tokens::sha256_hex(request.token_secret.as_bytes());
         check_token(&cluster, &request.token_id, &digest, &public_key)?;
-        if request.dry_run {
-            return Ok(self.describe(&cluster));
-        }
         let replaced = find_address_owner(&cluster, &request.advertise, &public_key);
         if let Some(id) = replaced.filter(|_| !self.is_derived_from_secret(&request.token_id)) {
             let (name, address) = (cluster.name_of(id), &request.advertise);
@@ -154,6 +151,9 @@ impl<G: Group> JoinService<G> {
                 (&request.advertise, "check --advertise, and the network between the nodes");
             status(Code::Invalid, format!("address {address} can't be dialled back: {reason}; {advice}"))
         })?;
+        if request.dry_run {
+            return Ok(self.describe(&cluster));
+        }
         if let Some(node_id) = replaced {
             // The new node answers at the member's address, so the member has lost its data. The
             // removal deletes the token, which the leader creates again (docs/adr/0066).

@@ -202,6 +202,24 @@ async fn a_follower_passes_a_join_on_and_a_member_renews_its_own_certificate() {
 }
 
 #[tokio::test]
+async fn a_dry_run_checks_the_address_and_changes_nothing() {
+    let (restored, old) = (Fixture::new().await, Fixture::new().await);
+    let (before, text, closed) =
+        (restored.before(), restored.token.text(), node_info("two", &listen().await));
+    let at = |address: &str| NodeInfo { advertise: address.to_owned(), ..closed.clone() };
+    let identity = &old.group.identity;
+    for (info, expected) in
+        [(closed.clone(), "can't be dialled back"), (at(&restored.address), "has the address")]
+    {
+        let error = dry_run(&restored.address, &text, &info, identity).await.err().unwrap();
+        assert!(error.to_string().contains(expected), "{error}");
+    }
+    let reply = dry_run(&restored.address, &text, &at(&old.address), identity).await.unwrap();
+    assert_eq!(reply.cluster_id, restored.group.identity.cluster_id);
+    assert_eq!(restored.before(), before);
+}
+
+#[tokio::test]
 async fn a_join_into_a_full_cluster_evicts_a_stopped_member() {
     let fixture = Fixture::new().await;
     fixture.group.cluster.send_modify(|cluster| {
