@@ -127,7 +127,14 @@ impl<G: Group> JoinService<G> {
             timeout(JOIN_TIMEOUT, JoinClient::new(channel).join(request)).await.ok()
         }));
         let silent = || status(Code::Unavailable, "the leader did not answer: try again");
-        Ok(call.await.ok().and_then(Result::ok).flatten().ok_or_else(silent)??.into_inner())
+        match call.await.ok().and_then(Result::ok).flatten().ok_or_else(silent)? {
+            // Only errors of the connection have a source. Refusals of the leader have none.
+            Err(error) if std::error::Error::source(&error).is_some() => {
+                let cause = "the leader can't be reached, so the cluster may have lost its quorum";
+                Err(status(Code::Unavailable, format!("{cause} ({})", error.message())))
+            }
+            reply => reply.map(Response::into_inner),
+        }
     }
 
     async fn admit(&self, request: JoinRequest) -> Result<JoinReply, Status> {

@@ -161,6 +161,17 @@ async fn callers_with_unknown_tokens_share_one_rate_limit() {
     }
 }
 
+#[tokio::test]
+async fn a_follower_that_cannot_reach_the_leader_says_so() {
+    let fixture = Fixture::new().await;
+    fixture.group.cluster.send_modify(|cluster| {
+        "127.0.0.1:1".clone_into(&mut Arc::make_mut(cluster).nodes.get_mut(&NodeId(1)).unwrap().address);
+    });
+    let request = tonic::Request::new(request_of_invited(&fixture, "127.0.0.1:1".to_owned()));
+    let error = Join::join(&follower_service(&fixture), request).await.unwrap_err();
+    assert!(error.message().starts_with("the leader can't be reached"), "{error}");
+}
+
 /// After many cancelled calls, the leader would close the connection that Raft uses too.
 #[tokio::test]
 async fn a_caller_cannot_cancel_the_call_to_the_leader() {
