@@ -86,7 +86,11 @@ impl Runner {
                         runner.discover(&Calls::new(secret)).await;
                         runner.rejoin_if_removed(false).await;
                     }
-                    None => runner.join_with_token().await,
+                    None => {
+                        runner
+                            .join_with_token(&runner.node.settings.join, None, || runner.read_join_token())
+                            .await
+                    }
                 }
             }),
         }
@@ -117,21 +121,34 @@ impl Runner {
         self.node.settings.join_token_file.as_ref().map_or(Ok(()), |file| write_secret(file, token))
     }
 
-    async fn join_with_token(&self) {
-        let settings = &self.node.settings;
+    /// Reads the file with the join token.
+    fn read_join_token(&self) -> Result<String, identity::Error> {
+        match self.node.settings.join_token_file.as_ref().map(|file| read_file(file, Form::Token)) {
+            Some(Ok(token)) => Ok(token),
+            Some(Err(error)) if error.kind() != ErrorKind::NotFound => {
+                let reason = format!("can't use the file with the join token: {error}");
+                Err(identity::Error::refused(Code::Invalid, reason))
+            }
+            _ => Err(identity::Error::refused(
+                Code::NotFound,
+                "the file with the join token does not exist yet",
+            )),
+        }
+    }
+
+    /// Tries the `addresses` in turn, until this node is a member. Calls `token` for each attempt.
+    pub(super) async fn join_with_token(
+        &self,
+        addresses: &[String],
+        advertise: Option<String>,
+        token: impl Fn() -> Result<String, identity::Error>,
+    ) {
         let backoff = Backoff { base: Duration::from_millis(200), max: Duration::from_secs(5) };
-        for (retry, address) in (0..).zip(settings.join.iter().cycle()) {
-            let token = settings.join_token_file.as_ref().map(|file| read_file(file, Form::Token));
-            let joined = match &token {
-                Some(Ok(token)) => self.join(address, token, None).await.map(drop),
-                Some(Err(error)) if error.kind() != ErrorKind::NotFound => {
-                    let reason = format!("can't use the file with the join token: {error}");
-                    Err(identity::Error::refused(Code::Invalid, reason))
-                }
-                _ => {
-                    let reason = "the file with the join token does not exist yet".to_owned();
-                    Err(identity::Error::refused(Code::NotFound, reason))
-                }
+        for (retry, address) in (0..).zip(addresses.iter().cycle()) {
+            let joined = match token() {
+                _ if self.node.member.get().is_some() => return,
+                Ok(token) => self.accept(address, &Invitation::Token(&token), advertise.clone()).await,
+                Err(error) => Err(error),
             };
             let Err(error) = joined else { return };
             tracing::info!(%error, %address, "not joined yet");

@@ -2,24 +2,19 @@
 //!
 //! The node stores the join token and restarts itself. At that start, it sets its data aside, and joins.
 
-use std::{path::Path, time::Duration};
+use std::path::Path;
 
 use model::{Code, cluster::Secret};
 use serde::{Deserialize, Serialize};
 
 use super::{Runner, rejoin};
 use crate::{
-    cluster::{
-        join::{self, Invitation},
-        member::Member,
-    },
+    cluster::{join, member::Member},
     identity::{self, Error},
 };
 
 /// The file with the [`Move`], until the node has joined.
 pub(super) const MOVE_FILE: &str = "move.json";
-/// The backoff between two attempts to join.
-const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 /// The arguments with which the node joins after its restart.
 #[derive(Serialize, Deserialize)]
@@ -82,14 +77,7 @@ impl Runner {
     pub(super) async fn finish_move(&self) -> Result<(), Error> {
         let file = self.node.settings.data.join(MOVE_FILE);
         let Some(Move { address, token, advertise }) = identity::read_file(&file)? else { return Ok(()) };
-        while self.node.member.get().is_none() {
-            if let Err(error) =
-                self.accept(&address, &Invitation::Token(&token.0), Some(advertise.clone())).await
-            {
-                tracing::warn!(%error, address, "the restored cluster is not joined yet");
-                tokio::time::sleep(RETRY_BACKOFF).await;
-            }
-        }
+        self.join_with_token(&[address], Some(advertise), || Ok(token.0.clone())).await;
         identity::remove_file(&file)
     }
 }
