@@ -13,7 +13,8 @@ use model::{
 pub(super) enum Fitness {
     /// It has been up to date for `promote_after`.
     Stable,
-    /// It is up to date. It may replace a voter, but is no reason to change healthy voters.
+    /// It is up to date. It may replace a voter or become the third one, but is no reason for other
+    /// changes.
     Current,
     /// It lags, or has missed some heartbeats. It keeps a vote, but gets none.
     Late,
@@ -121,7 +122,9 @@ fn count(candidates: &[Candidate<'_>], voters: usize, voters_max: usize) -> usiz
     let ranked = |rank| candidates.iter().filter(|candidate| candidate.rank() == rank).count();
     let healthy = candidates.len() - ranked(Fitness::Lost);
     let proven = candidates.len() - ranked(Fitness::Current);
-    let possible = candidates.len().min(voters.max(proven)).min(voters_max);
+    // Two voters tolerate no failure, so even a third one that flaps is better than none.
+    let at_once = if voters == 2 { 3 } else { voters };
+    let possible = candidates.len().min(at_once.max(proven)).min(voters_max);
     if possible <= 3 {
         return possible;
     }

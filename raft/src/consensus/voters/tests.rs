@@ -40,6 +40,14 @@ fn a_new_member_replaces_a_lost_voter_at_once_but_adds_no_vote() {
 }
 
 #[test]
+fn a_new_member_becomes_the_third_voter_at_once() {
+    assert_eq!(chosen(&cluster("aaa", 3), &[1, 2], Current, &[]), [1, 2, 3]);
+    assert_eq!(chosen(&cluster("aaaaa", 5), &[1, 2], Current, &[]), [1, 2, 3]);
+    assert_eq!(chosen(&cluster("aaa", 3), &[1, 2], Late, &[]), [1, 2]);
+    assert_eq!(chosen(&cluster("aa", 3), &[1], Current, &[]), [1]);
+}
+
+#[test]
 fn voters_become_fewer_only_if_that_tolerates_more() {
     let (five, all) = (cluster("aaaaa", 5), [1, 2, 3, 4, 5]);
     assert_eq!(chosen(&five, &all, Stable, &[2]), all);
