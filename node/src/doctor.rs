@@ -89,8 +89,9 @@ impl CheckContext<'_> {
 }
 
 /// All checks of a single node.
-const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 17] = [
+const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 18] = [
     members::check,
+    members::check_voters,
     members::check_crash,
     config::check,
     config::check_served_files,

@@ -10,7 +10,6 @@ use base::clock;
 use model::{
     NodeId,
     api::{FoundProblem, ProblemKind, ProblemReport},
-    cluster::Cluster,
 };
 
 use super::{CheckReport, Examine, settings::compare};
@@ -31,20 +30,9 @@ pub(crate) async fn report(node: &Node, member: &Member) -> ProblemReport {
     silent.retain(|id| !scaled_in.contains(id));
     let mut problems = merge(&answers);
     problems.extend(compare(&answers, clock::unix_ms(), |id| member.name_of(id)));
-    problems.extend(check_voters(&member.consensus.cluster().borrow()));
     problems.sort_by(rank);
     let (checks, nodes) = (ProblemKind::ALL.len(), answers.into_keys().collect());
     ProblemReport { problems, checks, nodes, silent }
-}
-
-/// Reports a cluster of several nodes that tolerates no failure even while all of them run.
-fn check_voters(cluster: &Cluster) -> Option<FoundProblem> {
-    let (nodes, voters) = (cluster.nodes.len(), cluster.possible_voters());
-    let what = format!("the cluster tolerates no failure: {voters} of its {nodes} nodes may vote");
-    let clients = "not affected; if a voter fails, the config can't be changed";
-    let next = "add nodes, or set `may_vote = \"on\"`, until three nodes may vote";
-    (nodes > 1 && voters < 3)
-        .then(|| FoundProblem::new(ProblemKind::FewVoters, "cluster", what, clients, next))
 }
 
 /// Orders problems by urgency: open before ended, critical before warnings, and then by the harm to clients.

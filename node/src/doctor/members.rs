@@ -63,6 +63,17 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     found
 }
 
+/// Reports a cluster of several nodes that tolerates no failure even while all of them run.
+pub(super) fn check_voters(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let cluster = visit.member.consensus.cluster().borrow().clone();
+    let (nodes, voters) = (cluster.nodes.len(), cluster.possible_voters());
+    let what = format!("the cluster tolerates no failure: {voters} of its {nodes} nodes may vote");
+    let clients = "not affected; if a voter fails, the config can't be changed";
+    let next = "add nodes, or set `may_vote = \"on\"`, until three nodes may vote";
+    let problem = FoundProblem::new(ProblemKind::FewVoters, "cluster", what, clients, next);
+    if nodes > 1 && voters < 3 { vec![problem] } else { Vec::new() }
+}
+
 /// Reports an unclean end of the previous process. A restart is too quick for `NodeDown`.
 pub(super) fn check_crash(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let is_recent = |at_ms: &u64| visit.now_ms < at_ms + LISTED_S * 1_000;

@@ -149,7 +149,9 @@ fn a_certificate_that_ends_a_wrong_clock_and_a_lost_majority_are_found() {
     ]);
     until_found(&cluster, &["CertificateEnds", "FewVoters"]);
     cluster.admin(0).must("DELETE", "/v1/certificates/shop", &Value::Null);
-    until_found(&cluster, &["FewVoters"]);
+    let report = until_found(&cluster, &["FewVoters"]);
+    let mut all = report["problems"].as_array().unwrap().iter();
+    assert!(all.all(|found| found["since_ms"] != 0 && found["nodes"][0].is_u64()), "{report}");
 
     cluster.nodes[1].kill();
     Preload::build(dir.path()).load(&mut cluster.nodes[1], 3_600);
