@@ -52,6 +52,7 @@ use crate::{
     cluster::{
         member::Member,
         questions::{Question, Responders},
+        reachability::Quorum,
     },
     node::Node,
     tasks::certificates::Expiries,
@@ -83,8 +84,7 @@ struct CheckContext<'a> {
 impl CheckContext<'_> {
     /// True if the cluster accepts changes, as far as this node knows.
     fn has_quorum(&self) -> bool {
-        let consensus = &self.member.consensus;
-        consensus.status().quorum && !consensus.lacks_majority(self.followers.as_ref())
+        Quorum::is_held(self.member, &self.member.consensus.status(), self.followers.as_ref())
     }
 }
 

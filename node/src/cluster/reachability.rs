@@ -58,6 +58,11 @@ pub(crate) enum Quorum {
 }
 
 impl Quorum {
+    /// True if the cluster accepts changes through this node.
+    pub(crate) fn is_held(member: &Member, status: &Status, followers: Option<&Followers>) -> bool {
+        status.quorum && !member.consensus.lacks_majority(followers) && !member.consensus.is_leader_failing()
+    }
+
     /// `is_reached` says which members answer and have no fault.
     pub(crate) fn judge(
         member: &Member,
@@ -67,10 +72,7 @@ impl Quorum {
     ) -> Self {
         let me = member.identity.node_id;
         let since_leader = status.leader_contact.unwrap_or_else(|| member.since.elapsed());
-        if status.quorum
-            && !member.consensus.lacks_majority(followers)
-            && !member.consensus.is_leader_failing()
-        {
+        if Self::is_held(member, status, followers) {
             Self::Held
         } else if !status.quorum
             && status.leader != Some(me)
