@@ -177,7 +177,8 @@ fn format_notes(status: &ClusterStatus) -> String {
     if let Some(revision) = status.unconfirmed {
         notes += &format!("Revision {revision} will be reverted unless it is confirmed: see gwctl history\n");
     }
-    for id in &status.leaving {
+    // A removed node does not learn that a removal has ended.
+    for id in status.leaving.iter().filter(|_| !status.removed) {
         notes += &format!("The removal of node {id} is not complete. The quorum may still need this node.\n");
     }
     for MemberStatus { id, transfer, .. } in &status.members {
@@ -284,6 +285,15 @@ mod tests {
             notes.contains("Revision 7 will be reverted") && notes.contains("removal of node 5"),
             "{notes}"
         );
+    }
+
+    #[test]
+    fn a_removed_node_reports_no_unfinished_removal() {
+        let status = serde_json::json!({
+            "node_id": 5, "quorum": false, "tolerates": 0, "revision": 7, "members": [],
+            "removed": true, "leaving": [5],
+        });
+        assert_eq!(format_notes(&serde_json::from_value(status).unwrap()), "");
     }
 
     #[test]
