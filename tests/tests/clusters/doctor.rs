@@ -162,6 +162,11 @@ fn a_certificate_that_ends_a_wrong_clock_and_a_lost_majority_are_found() {
     until("the doctor misses the majority", || {
         problems(&cluster).0.contains(&"NoQuorum".to_owned()).then_some(())
     });
+    until("the status shows the dead node as a voter without a phase", || {
+        let status = cluster.admin(0).status();
+        let dead = status["members"].as_array()?.iter().find(|member| member["health"] == "down")?;
+        (dead["role"] == "voter" && dead["phase"] == "").then_some(())
+    });
     cluster.nodes[1].environment = usual.into();
     cluster.nodes[1].start();
     until_found(&cluster, &["FewVoters"]);

@@ -53,7 +53,7 @@ async fn ping_all(member: &Member) -> Vec<(NodeId, raft::Ping)> {
 }
 
 fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> ClusterStatus {
-    let status = member.consensus.status();
+    let mut status = member.consensus.status();
     let revision = member.consensus.config().borrow().revision;
     let cluster = member.consensus.cluster().borrow().clone();
     let peers = member.gossip.peers();
@@ -88,7 +88,7 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
             role: String::new(),
             health: health.to_owned(),
             problem,
-            phase: facts.map(|facts| facts.phase.clone()).unwrap_or_default(),
+            phase: facts.map_or("", |facts| present_phase(&facts.phase, health)).to_owned(),
             last_contact_ms: silence.map(millis),
             applied: facts.map(|facts| facts.applied),
             installed: facts.map(|facts| facts.installed),
@@ -102,12 +102,14 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
         }
     });
     let mut members: Vec<MemberStatus> = members.collect();
+    // Raft remembers a dead leader until another one is elected.
+    status.leader = status.leader.filter(|id| status.quorum || *id == me || reached.contains(id));
     let planned = member.consensus.planned_voters(|id| id == me || reached.contains(&id));
     let scaled_in = member.scaled_in(node.settings.cluster_size);
     for one in &mut members {
         one.role = role(one.id, &status, &planned).to_owned();
         // Without a quorum, a member can't announce that it has started again.
-        let has_started = one.id == me || (one.phase == "starting" && one.health != "down");
+        let has_started = one.id == me || one.phase == "starting";
         if cluster.is_stopped(one.id) && !has_started {
             reached.remove(&one.id);
             let is_scaled_in = scaled_in.contains(&one.id);
@@ -158,6 +160,11 @@ fn verdict(reach: Reachability, address: &str) -> (&'static str, String) {
         }
         (Some(false) | None, false) => ("down", format!("it does not answer at {address}")),
     }
+}
+
+/// Returns the phase that a member has reported last, or an empty one if the member has died since.
+fn present_phase<'a>(reported: &'a str, health: &str) -> &'a str {
+    if health == "down" && reported != "stopped" { "" } else { reported }
 }
 
 /// Describes a member that has shut down gracefully. That is a problem unless the cluster has
