@@ -77,18 +77,19 @@ pub(crate) async fn run(
     }
     // Store the identity last, because it marks the data directory as a member's.
     identity.store()?;
+    let since = if from.is_dir() { "the old node's last contact with a leader" } else { "the backup" };
     let socket = data.join(crate::os::data_dir::SOCKET_FILE).display().to_string();
     let _ = writeln!(
         io::stdout(),
         "{} is now the data directory of node {} in the restored cluster, with epoch {} and revision {revision}.\n\n\
          1. Make no more changes in the old cluster. Its members serve the old config until they join this one.\n\
          2. Start this node: gwnode run --data {} ...\n\
-         3. Delete the admin tokens that were revoked since the backup: gwctl --socket {socket} token list\n\
+         3. Delete the admin tokens that were revoked since {since}: gwctl --socket {socket} token list\n\
          4. Rotate the old secrets, which are valid again: gwctl --socket {socket} cluster rotate-secrets\n\
          5. Let the other nodes join, one at a time: gwctl --socket {socket} cluster token create --uses 16\n\n\
          Settings are not restored. Give each node its settings again, above all backup_dir and backup_encrypt_to: \
          without them, it writes no backups.\n\n\
-         All changes and traffic statistics since the backup are lost. API keys and admin tokens that were revoked since then are valid again: \
+         All changes and traffic statistics since {since} are lost. API keys and admin tokens that were revoked since then are valid again: \
          revoke them once more.",
         data.display(),
         identity.node_id,
