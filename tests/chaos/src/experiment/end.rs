@@ -25,13 +25,14 @@ pub struct RunResult {
 impl Experiment {
     /// Stops all clients, reads the final state, and checks the promises.
     pub fn end(mut self) -> RunResult {
+        // A node can be down for good, so its impairment must outlast the traffic.
+        let served = self.traffic.stop();
         let now_us = self.recording.now_us();
         self.impaired_periods.iter_mut().for_each(|period| period.to_us = period.to_us.min(now_us));
         let extra = self.nodes.term().saturating_sub(self.first_term + self.expected_elections);
         let elapsed = self.recording.elapsed();
         let began = std::time::Instant::now() - elapsed;
         let mut history = self.recording.stop();
-        let served = self.traffic.stop();
         let reports = self.watch.stop();
         let status = |member: &Member| member.admin.status();
         let is_member = |member: &Member| {
