@@ -8,10 +8,12 @@
 //!   in one for their sink.
 //!
 //! All consist of segments: files that are only appended to, and never written again once the next
-//! one exists. All access to files is through [`Files`], which simulations replace.
+//! one exists. All access to files is through [`Files`], which simulations replace, and
+//! below which [`encryption`] works.
 
 mod archive;
 mod chain;
+pub mod encryption;
 mod error;
 mod files;
 mod frame;

@@ -1,0 +1,202 @@
+//! Encryption at rest: a layer of [`Files`] below chains, spools and snapshots (docs/adr/0145).
+//!
+//! A process [mounts](Cipher::mount) a key on a directory. Whoever opens a file asks for the key of
+//! its path, so no caller has to pass keys around.
+
+mod file;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    fs::{self, File},
+    io::{self, Read},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use aws_lc_rs::{
+    aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey},
+    hmac,
+};
+use parking_lot::Mutex;
+
+use self::file::{EncryptedFile, MAGIC, Tail};
+use crate::{
+    files::{Files, OpenFile, Sequential},
+    segment,
+};
+
+/// The size of a key, in bytes.
+pub const KEY_BYTES: usize = 32;
+/// The size of the random value from which the key of one message is derived.
+const SALT_BYTES: usize = 16;
+/// The nonce is constant, because each derived key encrypts one message.
+const NONCE: [u8; 12] = [0; 12];
+/// The extension of the copy that [`rewrite`] has not finished.
+const UNFINISHED: &str = "encrypting";
+
+/// The encrypted directories of this process.
+static MOUNTS: Mutex<Vec<(PathBuf, Cipher)>> = Mutex::new(Vec::new());
+
+/// A key that encrypts messages with AES-256-GCM. Cheap to clone.
+///
+/// Each message has its own key, derived from a random salt with HMAC-SHA-256. So there is no counter
+/// that a truncated file or a copied disk could repeat, and no limit on the number of messages.
+#[derive(Debug, Clone)]
+pub struct Cipher(Arc<hmac::Key>);
+
+impl Cipher {
+    /// Returns the cipher with this key.
+    #[must_use]
+    pub fn new(key: &[u8; KEY_BYTES]) -> Self {
+        Self(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, key)))
+    }
+
+    /// Makes this the cipher of all paths that begin with `folder`, until the process ends. Paths are
+    /// compared as they are written.
+    pub fn mount(&self, folder: &Path) {
+        MOUNTS.lock().push((folder.to_owned(), self.clone()));
+    }
+
+    /// Returns the cipher that was mounted last on a directory of this path.
+    #[must_use]
+    pub fn of(path: &Path) -> Option<Self> {
+        MOUNTS.lock().iter().rfind(|(folder, _)| path.starts_with(folder)).map(|(_, cipher)| cipher.clone())
+    }
+
+    fn derive(&self, salt: &[u8]) -> LessSafeKey {
+        let key = UnboundKey::new(&AES_256_GCM, hmac::sign(&self.0, salt).as_ref());
+        LessSafeKey::new(key.expect("SHA-256 has the size of an AES-256 key"))
+    }
+
+    /// Returns `[salt][ciphertext][tag]`, which is 32 bytes longer than `plain`. The tag also covers
+    /// `context`.
+    #[must_use]
+    pub fn encrypt(&self, context: &[u8], plain: &[u8]) -> Vec<u8> {
+        let (mut salt, mut sealed) = ([0; SALT_BYTES], plain.to_vec());
+        aws_lc_rs::rand::fill(&mut salt).expect("the system has random numbers");
+        self.derive(&salt)
+            .seal_in_place_append_tag(Nonce::assume_unique_for_key(NONCE), Aad::from(context), &mut sealed)
+            .expect("a message is smaller than 64 GiB");
+        [&salt[..], &sealed[..]].concat()
+    }
+
+    /// Reverses [`Cipher::encrypt`]. Returns `None` if the message is damaged, or has another key or
+    /// context.
+    #[must_use]
+    pub fn decrypt(&self, context: &[u8], message: &[u8]) -> Option<Vec<u8>> {
+        let (salt, sealed) = message.split_at_checked(SALT_BYTES)?;
+        let (mut plain, nonce) = (sealed.to_vec(), Nonce::assume_unique_for_key(NONCE));
+        let length = self.derive(salt).open_in_place(nonce, Aad::from(context), &mut plain).ok()?.len();
+        plain.truncate(length);
+        Some(plain)
+    }
+}
+
+/// Returns files that are encrypted with `cipher`, or `files` itself for `None`.
+///
+/// An encrypted file grows with each write, so it must not be overwritten again and again. A handle
+/// does not see what other handles write after it was opened.
+#[must_use]
+pub fn layer(files: Arc<dyn Files>, cipher: Option<Cipher>) -> Arc<dyn Files> {
+    match cipher {
+        Some(cipher) => Arc::new(EncryptedFiles { files, cipher }),
+        None => files,
+    }
+}
+
+#[derive(Debug)]
+struct EncryptedFiles {
+    files: Arc<dyn Files>,
+    cipher: Cipher,
+}
+
+impl Files for EncryptedFiles {
+    fn create(&self, path: &Path) -> io::Result<Arc<dyn OpenFile>> {
+        Ok(Arc::new(EncryptedFile::open(self.files.create(path)?, self.cipher.clone())?))
+    }
+
+    fn open(&self, path: &Path) -> io::Result<Arc<dyn OpenFile>> {
+        Ok(Arc::new(EncryptedFile::open(self.files.open(path)?, self.cipher.clone())?))
+    }
+
+    fn exists(&self, path: &Path) -> bool {
+        self.files.exists(path)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.files.rename(from, to)
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.files.remove(path)
+    }
+
+    fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
+        self.files.list(folder)
+    }
+
+    fn sync_folder(&self, folder: &Path) -> io::Result<()> {
+        self.files.sync_folder(folder)
+    }
+
+    fn free_space(&self, folder: &Path) -> io::Result<u64> {
+        self.files.free_space(folder)
+    }
+}
+
+/// Returns the bytes to store for a small file at `path`: `content`, encrypted if the path has a cipher.
+///
+/// # Errors
+/// If the content is too large for a file.
+pub fn encode(path: &Path, content: &[u8]) -> io::Result<Vec<u8>> {
+    match Cipher::of(path) {
+        Some(cipher) => Ok(Tail::default().encode(&cipher, content, 0)?.0),
+        None => Ok(content.to_vec()),
+    }
+}
+
+/// Reads the content of a small file, which may be encrypted. The content needs its own checksum,
+/// because damage shortens it.
+///
+/// # Errors
+/// The error of the operating system.
+pub fn read(path: &Path) -> io::Result<Vec<u8>> {
+    let stored = fs::read(path)?;
+    let Some(cipher) = Cipher::of(path).filter(|_| stored.starts_with(MAGIC)) else { return Ok(stored) };
+    let mut content = Vec::new();
+    let file = EncryptedFile::open(Arc::new(File::open(path)?), cipher)?;
+    Sequential::new(Arc::new(file)).read_to_end(&mut content)?;
+    Ok(content)
+}
+
+/// True if the file begins like an encrypted one.
+///
+/// # Errors
+/// The error of the operating system.
+pub fn is_encrypted(file: &dyn OpenFile) -> io::Result<bool> {
+    Ok(segment::read(file, 0, MAGIC.len() as u64)? == MAGIC)
+}
+
+/// Replaces a plain file by an encrypted one with the same content, atomically and durably. After a
+/// crash, call it again for each file.
+///
+/// # Errors
+/// The error of the operating system.
+pub fn rewrite(files: &dyn Files, cipher: &Cipher, path: &Path) -> io::Result<()> {
+    // The rewrite of its original replaces an unfinished copy.
+    if path.extension().is_some_and(|extension| extension == UNFINISHED) {
+        return Ok(());
+    }
+    let plain = files.open(path)?;
+    if !is_encrypted(&*plain)? {
+        let temporary = path.with_added_extension(UNFINISHED);
+        let copy: Arc<dyn OpenFile> =
+            Arc::new(EncryptedFile::open(files.create(&temporary)?, cipher.clone())?);
+        io::copy(&mut Sequential::new(plain), &mut Sequential::new(copy.clone()))?;
+        copy.sync()?;
+        files.rename(&temporary, path)?;
+    }
+    // An earlier process may have been killed between its rename and this sync.
+    files.sync_folder(path.parent().unwrap_or(Path::new(".")))
+}

@@ -1,0 +1,217 @@
+//! An encrypted file is the list of the writes to it. Stored bytes are never written again, so a torn
+//! write can't destroy an earlier one.
+//!
+//! Each write becomes one extent for each block that it touches:
+//! `[MAGIC][offset u64][length u16][size of the message u16][message]`, in big-endian. The message
+//! has the written bytes without the zeros at their end, so preallocated space takes almost none.
+//!
+//! The file ends before the first extent that can't be decrypted. So damage looks like a file that has
+//! lost its last writes, which the layers above detect. The tag of an extent also covers the tag before
+//! it. So a leftover behind a torn write never becomes valid again.
+
+use std::{
+    collections::BTreeMap,
+    io::{self, BufReader, ErrorKind, Read},
+    sync::Arc,
+};
+
+use parking_lot::Mutex;
+
+use super::Cipher;
+use crate::{
+    files::{OpenFile, Sequential},
+    segment,
+};
+
+/// The first bytes of each extent, and so of the file.
+pub(super) const MAGIC: &[u8] = b"PHXCRYP1";
+/// The size of an extent without its message.
+const HEAD_BYTES: u64 = 20;
+/// No extent crosses a multiple of this offset. So a small read decrypts little.
+const BLOCK_BYTES: u64 = 8 << 10;
+/// How much is read at once while a file is opened.
+const SCAN_BYTES: usize = 64 << 10;
+
+/// The authentication tag at the end of a message.
+type Tag = [u8; 16];
+
+/// A part of a write.
+#[derive(Clone, Copy)]
+pub(super) struct Extent {
+    /// Its offset in the content.
+    at: u64,
+    length: u16,
+    message_bytes: u16,
+    /// The end of the stored file before this extent.
+    after: Tail,
+}
+
+impl Extent {
+    fn head(&self) -> Vec<u8> {
+        let (length, message_bytes) = (self.length.to_be_bytes(), self.message_bytes.to_be_bytes());
+        [MAGIC, &self.at.to_be_bytes()[..], &length[..], &message_bytes[..]].concat()
+    }
+
+    /// What the tag covers besides the message. A wrong size of the message fails by itself.
+    fn context(&self) -> Vec<u8> {
+        [&self.after.tag[..], &self.at.to_be_bytes()[..], &self.length.to_be_bytes()[..]].concat()
+    }
+
+    fn end(&self) -> u64 {
+        self.at + u64::from(self.length)
+    }
+}
+
+/// The end of the valid extents in the stored file.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Tail {
+    position: u64,
+    tag: Tag,
+}
+
+impl Tail {
+    fn advance(&mut self, message: &[u8]) {
+        self.position += HEAD_BYTES + message.len() as u64;
+        self.tag = message.last_chunk().copied().unwrap_or_default();
+    }
+
+    /// Returns the bytes to append for a write at offset `at`, and their extents. Moves behind them.
+    pub(super) fn encode(
+        &mut self,
+        cipher: &Cipher,
+        mut bytes: &[u8],
+        mut at: u64,
+    ) -> io::Result<(Vec<u8>, Vec<Extent>)> {
+        let (mut stored, mut extents) = (Vec::new(), Vec::new());
+        while !bytes.is_empty() {
+            let room = BLOCK_BYTES - at % BLOCK_BYTES;
+            let length = u16::try_from(room.min(bytes.len() as u64)).map_err(io::Error::other)?;
+            let (part, rest) = bytes.split_at(length.into());
+            let used = part.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+            let mut extent = Extent { at, length, message_bytes: 0, after: *self };
+            let message = cipher.encrypt(&extent.context(), &part[..used]);
+            extent.message_bytes = u16::try_from(message.len()).map_err(io::Error::other)?;
+            stored.extend_from_slice(&extent.head());
+            stored.extend_from_slice(&message);
+            self.advance(&message);
+            extents.push(extent);
+            (bytes, at) = (rest, extent.end());
+        }
+        Ok((stored, extents))
+    }
+
+    /// Reads the next extent, and moves behind it. Returns `None` if it is damaged.
+    fn decode(&mut self, cipher: &Cipher, input: &mut impl Read) -> io::Result<Option<Extent>> {
+        take::<8>(input)?;
+        let at = u64::from_be_bytes(take(input)?);
+        let length = u16::from_be_bytes(take(input)?);
+        let message_bytes = u16::from_be_bytes(take(input)?);
+        let extent = Extent { at, length, message_bytes, after: *self };
+        let mut message = vec![0; usize::from(message_bytes)];
+        input.read_exact(&mut message)?;
+        if cipher.decrypt(&extent.context(), &message).is_none() {
+            return Ok(None);
+        }
+        self.advance(&message);
+        Ok(Some(extent))
+    }
+}
+
+fn take<const N: usize>(input: &mut impl Read) -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    input.read_exact(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// Where the content is stored.
+#[derive(Default)]
+struct Index {
+    /// The extents of each block, the oldest first.
+    blocks: BTreeMap<u64, Vec<Extent>>,
+    /// The length of the content.
+    length: u64,
+}
+
+impl Index {
+    fn add(&mut self, extent: Extent) {
+        self.length = self.length.max(extent.end());
+        self.blocks.entry(extent.at / BLOCK_BYTES).or_default().push(extent);
+    }
+
+    /// Returns the extents with bytes from offset `from` up to, but not including, `to`.
+    fn overlapping(&self, from: u64, to: u64) -> Vec<Extent> {
+        let near = self.blocks.range(from / BLOCK_BYTES..=to / BLOCK_BYTES).flat_map(|(_, extents)| extents);
+        near.filter(|extent| extent.at < to && extent.end() > from).copied().collect()
+    }
+}
+
+/// The content of an encrypted file.
+pub(super) struct EncryptedFile {
+    stored: Arc<dyn OpenFile>,
+    cipher: Cipher,
+    /// Locked during a write. Readers don't need it, so they don't wait for a write that hangs.
+    tail: Mutex<Tail>,
+    index: Mutex<Index>,
+}
+
+impl EncryptedFile {
+    /// Reads and verifies the whole stored file.
+    pub(super) fn open(stored: Arc<dyn OpenFile>, cipher: Cipher) -> io::Result<Self> {
+        let (mut tail, mut index) = (Tail::default(), Index::default());
+        let mut input = BufReader::with_capacity(SCAN_BYTES, Sequential::new(stored.clone()));
+        loop {
+            match tail.decode(&cipher, &mut input) {
+                Ok(Some(extent)) => index.add(extent),
+                Err(error) if error.kind() != ErrorKind::UnexpectedEof => return Err(error),
+                Ok(None) | Err(_) => break,
+            }
+        }
+        Ok(Self { stored, cipher, tail: Mutex::new(tail), index: Mutex::new(index) })
+    }
+
+    /// Returns the bytes of an extent. If it was damaged since the file was opened, they are zeros.
+    /// Then the checksums of the layer above report damage, as they do in a plain file.
+    fn read_extent(&self, extent: &Extent) -> io::Result<Vec<u8>> {
+        let position = extent.after.position + HEAD_BYTES;
+        let message = segment::read(&*self.stored, position, extent.message_bytes.into())?;
+        let mut plain = self.cipher.decrypt(&extent.context(), &message).unwrap_or_default();
+        plain.resize(extent.length.into(), 0);
+        Ok(plain)
+    }
+}
+
+impl OpenFile for EncryptedFile {
+    fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<usize> {
+        let offset = |distance: u64| usize::try_from(distance).map_err(io::Error::other);
+        let end = at.saturating_add(bytes.len() as u64).min(self.length()?).max(at);
+        let bytes = &mut bytes[..offset(end - at)?];
+        bytes.fill(0);
+        let extents = self.index.lock().overlapping(at, end);
+        for extent in extents {
+            let (from, to) = (extent.at.max(at), extent.end().min(end));
+            let plain = self.read_extent(&extent)?;
+            let part = &plain[offset(from - extent.at)?..offset(to - extent.at)?];
+            bytes[offset(from - at)?..offset(to - at)?].copy_from_slice(part);
+        }
+        Ok(bytes.len())
+    }
+
+    fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()> {
+        let mut tail = self.tail.lock();
+        let mut next = *tail;
+        let (stored, extents) = next.encode(&self.cipher, bytes, at)?;
+        self.stored.write_at(&stored, tail.position)?;
+        *tail = next;
+        let mut index = self.index.lock();
+        extents.into_iter().for_each(|extent| index.add(extent));
+        Ok(())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.stored.sync()
+    }
+
+    fn length(&self) -> io::Result<u64> {
+        Ok(self.index.lock().length)
+    }
+}
