@@ -16,7 +16,10 @@ pub(crate) mod sync;
 
 use std::{path::Path, sync::Arc};
 
-use ::journal::{Files, SystemFiles};
+use ::journal::{
+    Files, SystemFiles,
+    encryption::{self, Cipher},
+};
 use model::{Config, Purges, Usage, cluster::Cluster};
 use tokio::sync::watch;
 
@@ -48,6 +51,9 @@ use crate::{
 /// - `store`: the applied state, in sled. It is only a copy, and is rebuilt from the log and the
 ///   snapshot if it is damaged or mostly unused, or if the machine has restarted.
 /// - `store-boot`: the boot id of the machine under which the store was built.
+///
+/// If a [`Cipher`] is mounted on the directory, it encrypts the log, the snapshots and the values in
+/// the store.
 pub struct Storage {
     pub(crate) log: Log,
     pub(crate) state_machine: StateMachine,
@@ -59,6 +65,8 @@ pub struct Storage {
 /// The files and stores on which a storage is opened. Simulations replace them.
 pub(crate) struct Backend {
     pub(crate) files: Arc<dyn Files>,
+    /// Encrypts the log and the snapshots.
+    pub(crate) cipher: Option<Cipher>,
     pub(crate) stores: Arc<dyn Stores>,
     /// The boot id of the machine; `None` if the system has none.
     pub(crate) boot: Option<String>,
@@ -96,6 +104,19 @@ impl Storage {
         Ok(true)
     }
 
+    /// Durably deletes the store in `dir`, which must not be open. The next start rebuilds it.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if it can't be deleted.
+    pub fn delete_store(dir: &Path) -> Result<(), Error> {
+        Boot::new(Arc::new(SystemFiles), dir.join("store-boot")).forget()?;
+        let store = dir.join("store");
+        if store.exists() {
+            std::fs::remove_dir_all(&store).map_err(|error| Error::io(&store, &error))?;
+        }
+        SystemFiles.sync_folder(dir).map_err(|error| Error::io(dir, &error))
+    }
+
     /// Opens the storage in this directory, or creates it. Only one process may use it at a
     /// time.
     ///
@@ -112,6 +133,7 @@ impl Storage {
         let disk = DiskWatch::default();
         let backend = Backend {
             files: Arc::new(WatchedFiles { files: SystemFiles, watch: disk.clone() }),
+            cipher: Cipher::of(dir),
             stores: Arc::new(SledStores { dir: dir.join("store"), watch: disk.clone() }),
             boot: boot::current(),
             segment_bytes: SEGMENT_BYTES,
@@ -143,10 +165,10 @@ impl Storage {
     /// `upto` returns.
     fn read(dir: &Path, upto: impl Fn(&Journal, &Mark) -> Option<u64>) -> Result<State, Error> {
         Self::check_log_exists(dir)?;
-        let files: Arc<dyn Files> = Arc::new(SystemFiles);
+        let files = encryption::layer(Arc::new(SystemFiles), Cipher::of(dir));
         let snapshots = Snapshots::open(files.clone(), dir.join("snapshots"))?;
-        let journal = Journal::open(files.clone(), dir.join("log"), SEGMENT_BYTES)?;
-        let high_water = HighWater::open(&*files, &dir.join("high-water"), journal.is_empty())?;
+        let journal = Journal::open(files, dir.join("log"), SEGMENT_BYTES)?;
+        let high_water = HighWater::open(&SystemFiles, &dir.join("high-water"), journal.is_empty())?;
         check_end(&journal, high_water.mark())?;
         let upto = upto(&journal, high_water.mark());
         let current = StateLoader { journal: &journal, snapshots: &snapshots, upto };
@@ -156,9 +178,11 @@ impl Storage {
     /// Opens the storage like [`Storage::open`], on this `backend`. Also returns the worker that
     /// makes writes durable.
     pub(crate) fn open_over(backend: Backend, dir: &Path) -> Result<(Self, Worker), Error> {
-        let Backend { files, stores, boot, segment_bytes, store_limits } = backend;
-        let snapshots = Snapshots::open(files.clone(), dir.join("snapshots"))?;
-        let journal = Arc::new(Journal::open(files.clone(), dir.join("log"), segment_bytes)?);
+        let Backend { files, cipher, stores, boot, segment_bytes, store_limits } = backend;
+        // The high-water mark stays plain: it has only numbers, and is overwritten in place.
+        let encrypted = encryption::layer(files.clone(), cipher);
+        let snapshots = Snapshots::open(encrypted.clone(), dir.join("snapshots"))?;
+        let journal = Arc::new(Journal::open(encrypted, dir.join("log"), segment_bytes)?);
         let mut high_water = HighWater::open(&*files, &dir.join("high-water"), journal.is_empty())?;
         let mark = high_water.mark().clone();
         check_end(&journal, &mark)?;

@@ -12,7 +12,10 @@ use std::{
     sync::Arc,
 };
 
-use journal::SystemFiles;
+use journal::{
+    SystemFiles,
+    encryption::{self, Cipher},
+};
 use model::{
     NodeId, PolicyCatalog, Revision,
     cluster::{Cluster, GossipKey, Node},
@@ -137,7 +140,8 @@ impl RestoreSource {
         // The freeze was meant for the old cluster, for example while this backup was made.
         cluster.freeze = None;
         cluster.gossip_keys = vec![gossip_key];
-        Snapshots::open(Arc::new(SystemFiles), dir.join("snapshots"))?.write(&state)?;
+        let files = encryption::layer(Arc::new(SystemFiles), Cipher::of(dir));
+        Snapshots::open(files, dir.join("snapshots"))?.write(&state)?;
         // The storage reads its own copy of the state.
         let revision = state.config.revision;
         drop(state);

@@ -8,6 +8,7 @@ use std::{
 };
 
 use futures::stream;
+use journal::encryption::Cipher;
 use model::{
     Change, Kind, Name, NodeId, Op, Outcome, Purge, Revision,
     cluster::{AdminToken, ClusterChange, Founding, GossipKey, Node, Role, Secret},
@@ -329,7 +330,23 @@ async fn an_entry_of_many_parts_is_read_back() {
 
 #[tokio::test]
 async fn damage_to_any_file_is_detected_or_harmless() {
-    let dir = tempfile::tempdir().unwrap();
+    Box::pin(damage_each_file(None)).await;
+}
+
+#[tokio::test]
+async fn damage_to_any_encrypted_file_is_detected_or_harmless() {
+    Box::pin(damage_each_file(Some(Cipher::new(&[7; 32])))).await;
+}
+
+async fn damage_each_file(cipher: Option<Cipher>) {
+    let new_dir = || {
+        let dir = tempfile::tempdir().unwrap();
+        if let Some(cipher) = &cipher {
+            cipher.mount(dir.path());
+        }
+        dir
+    };
+    let dir = new_dir();
     let mut storage = Storage::open(dir.path()).unwrap();
     write(&mut storage, history()).await;
     storage.state_machine.build_snapshot().await.unwrap();
@@ -350,7 +367,7 @@ async fn damage_to_any_file_is_detected_or_harmless() {
         damages
             .extend([0, written / 3, written / 2, written.saturating_sub(1)].map(|to| good[..to].to_vec()));
         for damage in damages {
-            let copied = tempfile::tempdir().unwrap();
+            let copied = new_dir();
             copy(dir.path(), copied.path());
             fs::write(copied.path().join(file.strip_prefix(dir.path()).unwrap()), &damage).unwrap();
             match reopen(copied.path()).await {

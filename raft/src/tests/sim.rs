@@ -25,6 +25,7 @@ mod net;
 mod progress;
 mod records;
 mod replay;
+mod rewrite;
 mod run;
 mod scaling;
 mod seeds;

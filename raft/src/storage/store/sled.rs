@@ -10,6 +10,8 @@ use std::{
     },
 };
 
+use journal::encryption::Cipher;
+
 use super::{Pair, Store, Stores};
 use crate::{
     Error,
@@ -48,6 +50,8 @@ impl Stores for SledStores {
 /// A store in sled.
 struct SledStore {
     db: sled::Db,
+    /// Encrypts the values. The keys are only names and numbers.
+    cipher: Option<Cipher>,
     file: Arc<Path>,
     watch: DiskWatch,
     /// The bytes of the single steps since the last flush.
@@ -77,6 +81,7 @@ impl SledStore {
             .map_err(failed)?;
         Ok(Self {
             db,
+            cipher: Cipher::of(dir),
             file: file.into(),
             watch,
             unflushed: AtomicUsize::new(0),
@@ -86,6 +91,18 @@ impl SledStore {
 
     fn failed(&self, doing: &str, error: &dyn std::fmt::Display) -> Error {
         Error::damaged(self.file(), doing, error.to_string())
+    }
+
+    fn encrypt(&self, key: &[u8], value: Vec<u8>) -> Vec<u8> {
+        match &self.cipher {
+            Some(cipher) => cipher.encrypt(key, &value),
+            None => value,
+        }
+    }
+
+    fn decrypt(&self, key: &[u8], value: &[u8]) -> Result<Vec<u8>, Error> {
+        let Some(cipher) = &self.cipher else { return Ok(value.to_vec()) };
+        cipher.decrypt(key, value).ok_or_else(|| self.failed("decrypting", &"a value is damaged"))
     }
 
     /// Runs a write of this many bytes, unless an earlier one has failed.
@@ -105,13 +122,13 @@ impl SledStore {
 impl Store for SledStore {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         let value = self.db.get(key).map_err(|error| self.failed("reading", &error))?;
-        Ok(value.map(|value| value.to_vec()))
+        value.map(|value| self.decrypt(key, &value)).transpose()
     }
 
     fn scan(&self, from: &[u8], to: &[u8]) -> Box<dyn Iterator<Item = Pair> + '_> {
         Box::new(self.db.range(from..to).map(|pair| {
-            pair.map(|(key, value)| (key.to_vec(), value.to_vec()))
-                .map_err(|error| self.failed("scanning", &error))
+            let (key, value) = pair.map_err(|error| self.failed("scanning", &error))?;
+            self.decrypt(&key, &value).map(|value| (key.to_vec(), value))
         }))
     }
 
@@ -120,7 +137,7 @@ impl Store for SledStore {
         let mut batch = sled::Batch::default();
         for step in steps {
             match step {
-                Step::Put(key, value) => batch.insert(key, value),
+                Step::Put(key, value) => batch.insert(key.as_slice(), self.encrypt(&key, value)),
                 Step::Delete(key) => batch.remove(key),
             }
         }
@@ -130,7 +147,7 @@ impl Store for SledStore {
     fn write(&self, step: Step) -> Result<(), Error> {
         self.unflushed.fetch_add(step.bytes(), Ordering::Relaxed);
         self.run_write(step.bytes(), || match step {
-            Step::Put(key, value) => self.db.insert(key, value).map(drop),
+            Step::Put(key, value) => self.db.insert(&key, self.encrypt(&key, value)).map(drop),
             Step::Delete(key) => self.db.remove(key).map(drop),
         })
     }

@@ -78,7 +78,7 @@ fn steps(path: &Path) -> &'static Steps {
 }
 
 /// Returns the name of a write. In the journal it depends on the kind of the first record, which
-/// follows a length and a checksum.
+/// follows a length and a checksum. In an encrypted journal, all writes count as headers.
 fn write_step(steps: &'static Steps, bytes: &[u8]) -> &'static str {
     if steps.write != LOG.write {
         return steps.write;

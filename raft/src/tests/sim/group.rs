@@ -10,6 +10,7 @@ use std::{
     },
 };
 
+use journal::encryption::Cipher;
 use model::{Change, Config, NodeId, Violation, usage::NodeProcess};
 use tokio::time::Instant;
 
@@ -184,6 +185,8 @@ impl Group {
         let disk = self.members.borrow()[&id].disk.clone();
         let backend = Backend {
             files: Arc::new(SimFiles::new(mount.clone())),
+            // Every second node has a data key.
+            cipher: id.0.is_multiple_of(2).then(|| Cipher::new(&[7; 32])),
             boot: mount.boot(),
             stores: Arc::new(SimStores { mount }),
             // Small segments, so that there are many.

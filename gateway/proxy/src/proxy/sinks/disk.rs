@@ -8,7 +8,10 @@ use std::{
 };
 
 use gateway_core::observe::queue::Chunk;
-use journal::{Error, Spool, SystemFiles};
+use journal::{
+    Error, Spool, SystemFiles,
+    encryption::{self, Cipher},
+};
 use model::Name;
 use parking_lot::Mutex;
 
@@ -103,7 +106,8 @@ impl Disk {
         let (spool, directory, queue) = (self.spool.clone(), self.directory.clone(), sink.queue.clone());
         let working = panics::spawn_blocking(move || -> Result<T, Error> {
             let mut slot = spool.lock();
-            let opened = slot.take().map_or_else(|| Spool::open(Arc::new(SystemFiles), &directory), Ok)?;
+            let files = || encryption::layer(Arc::new(SystemFiles), Cipher::of(&directory));
+            let opened = slot.take().map_or_else(|| Spool::open(files(), &directory), Ok)?;
             let spool = slot.insert(opened);
             let result = work(spool);
             queue.set_spool_bytes(spool.bytes());
