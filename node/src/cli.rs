@@ -22,7 +22,9 @@ use rustix::fs::Mode;
 
 use crate::{
     files::{Files, serve},
-    identity, os, run,
+    identity,
+    os::{self, data_key},
+    run,
     settings::{RawSettings, Settings},
 };
 
@@ -137,8 +139,8 @@ enum Command {
     },
 }
 
-/// The exit code if the data is damaged, belongs to something else, or was written by a newer
-/// version (EX_CONFIG of sysexits.h). A restart does not help.
+/// The exit code if the data is damaged, belongs to something else, needs another data key, or was
+/// written by a newer version (EX_CONFIG of sysexits.h). A restart does not help.
 const EXIT_STORAGE: u8 = 78;
 /// The exit code for invalid settings.
 const EXIT_USAGE: u8 = 2;
@@ -169,10 +171,14 @@ pub fn main(catalog: Catalog) -> ExitCode {
                 () = os::shutdown_signal() => Ok(()),
             }
         }),
-        Command::Restore { source, check: true, key, .. } => finish(restore::run(source, key, None, catalog)),
-        Command::Restore { source, key, config, given, .. } => {
+        // Only a data directory needs a setting for its check: the data key.
+        Command::Restore { source, check: true, key, .. } if !source.is_dir() => {
+            finish(restore::run(source, key, None, None, catalog))
+        }
+        Command::Restore { source, check, key, config, given } => {
             with_settings(given, config, RawSettings::check, |settings| {
-                finish(restore::run(source, key, Some(settings), catalog))
+                let data_key = settings.data_key.clone();
+                finish(restore::run(source, key, data_key, (!check).then_some(settings), catalog))
             })
         }
         Command::Manual { folder } => finish(async move { Ok(clap_mangen::generate_to(command(), folder)?) }),
@@ -198,6 +204,8 @@ pub fn main(catalog: Catalog) -> ExitCode {
 }
 
 async fn run_node(settings: Settings, catalog: Catalog, files: Option<Files>) -> anyhow::Result<()> {
+    // This comes first, so that a wrong key changes nothing, and does not look like damage.
+    data_key::unlock(&settings.data, settings.data_key.as_ref())?;
     if let Some(files) = &files {
         panics::with_stack("check", panics::STACK_BYTES, || {
             files.check_before_start(&settings.data, &catalog)
@@ -242,7 +250,7 @@ fn finish(running: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
     terminal::print_error(format_args!("{error:#}"));
     let damaged = matches!(error.downcast_ref(), Some(raft::Error::Storage { .. }))
         || matches!(error.downcast_ref(), Some(identity::Error::Corrupt { .. }));
-    if matches!(error.downcast_ref(), Some(raft::Error::TooOld(_))) {
+    if matches!(error.downcast_ref(), Some(raft::Error::TooOld(_))) || error.is::<data_key::Locked>() {
         return ExitCode::from(EXIT_STORAGE);
     }
     if !damaged {

@@ -2,6 +2,7 @@
 
 pub(crate) mod context;
 pub(crate) mod data_dir;
+pub(crate) mod data_key;
 pub(crate) mod descriptors;
 pub(crate) mod disk;
 pub(crate) mod stored_file;

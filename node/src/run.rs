@@ -31,7 +31,7 @@ use crate::{
     identity::NodeIdentity,
     node::{Node, Phase, served::Served},
     notify::Notifier,
-    os::{data_dir, descriptors::Descriptors, disk, shutdown_signal},
+    os::{data_dir, data_key, descriptors::Descriptors, disk, shutdown_signal},
     rollout::Rollouts,
     settings::Settings,
     tasks::{audit_log, quotas},
@@ -73,6 +73,8 @@ pub(crate) async fn run(
     let descriptors = Descriptors::claim();
     descriptors.warn_if_too_few(settings.limits.connections_max);
     let _lock = data_dir::lock(&settings.data)?;
+    data_key::encrypt(&settings.data, settings.data_key.as_ref())?;
+    warn_of_plain_tokens(&settings);
     rejoin::set_old_data_aside(&settings.data, &settings.name)?;
     let identity = NodeIdentity::load(&settings.data)?;
     let opened = start::open_storage(&settings, &catalog, descriptors, identity.as_ref()).await?;
@@ -108,6 +110,16 @@ pub(crate) async fn run(
         rejoin::restart_if_removed(&runner.node.settings.data)?;
     }
     result
+}
+
+/// Other programs read the token files, so the data key does not encrypt them.
+fn warn_of_plain_tokens(settings: &Settings) {
+    for file in [&settings.join_token_file, &settings.admin_token_file].into_iter().flatten() {
+        let is_inside = file.parent().is_some_and(|folder| data_key::is_inside(folder, &settings.data));
+        if is_inside && settings.data_key.is_some() {
+            tracing::warn!(file = %file.display(), "a token file is not encrypted: move it out of the data directory");
+        }
+    }
 }
 
 /// Runs a step of the shutdown that writes to the disk. If the disk hangs, the node must still hand

@@ -27,7 +27,10 @@ use model::{
 };
 
 pub(crate) use self::{sources::RawSettings, values::Bootstrap};
-use crate::{os::descriptors::Descriptors, tokens::JoinSecret};
+use crate::{
+    os::{data_key::DataKey, descriptors::Descriptors},
+    tokens::JoinSecret,
+};
 
 /// The default of the `log` setting. openraft warns about every failed call, many times a second
 /// while a member is down, and `raft_inner` logs a normal stop as an error. The `raft` crate
@@ -40,6 +43,10 @@ model::declare_settings! {
         /// Directory for everything that the node keeps. Only one process can use it. Other users
         /// can't read it
         pub(crate) data: PathBuf = setting(Node, values::data_dir(), "phalanx-data"),
+        /// File outside the data directory with the key that
+        /// [encrypts it](../recipes/encryption-at-rest.md): 64 hexadecimal digits. For a rotation,
+        /// the second line has the old key [default: the systemd credential `data-key`, if it exists]
+        pub(crate) data_key: Option<DataKey> = optional(Node, values::data_key()).named("data_key_file"),
         /// Name of the node in messages and lists [default: the host's name]
         pub(crate) name: String = optional(Node, text("NAME")).map(|name| name.unwrap_or_else(host_name)),
         /// Address for clients, without TLS
@@ -179,6 +186,12 @@ impl Settings {
         }
         if self.cluster_size.is_some() && self.remove_after < Duration::from_secs(5) {
             reader.reject("remove_after", "must be at least 5s");
+        }
+        if self.data_key.as_ref().is_some_and(|key| key.is_inside(&self.data)) {
+            reader.reject(
+                "data_key_file",
+                "must be outside the data directory, or each copy of the data has the key",
+            );
         }
         self.check_backups(reader);
         let has_secret = self.join_secret.is_some();

@@ -18,7 +18,10 @@ pub(crate) use self::decryption::Key;
 use crate::{
     cluster::address,
     identity::{self, NodeInfo},
-    os::data_dir::lock,
+    os::{
+        data_dir::lock,
+        data_key::{self, DataKey},
+    },
     settings::Settings,
     tokens,
     traffic::backup::{Days, restore_from_member},
@@ -28,18 +31,26 @@ use crate::{
 const NAMES_MAX: usize = 1_000;
 
 /// Checks a backup or the data directory of a member, and lists its contents. `key` decrypts an
-/// encrypted backup. With `settings`, restores the cluster into their data directory. Write errors
-/// on stdout are ignored, because a reader such as `head` may have exited.
+/// encrypted backup, and `data_key` is for both data directories. With `settings`, restores the
+/// cluster into their data directory. Write errors on stdout are ignored, because a reader such as
+/// `head` may have exited.
 pub(crate) async fn run(
     from: PathBuf,
     key: Key,
+    data_key: Option<DataKey>,
     settings: Option<Settings>,
     catalog: Catalog,
 ) -> anyhow::Result<()> {
     let _source = if from.is_dir() { Some(lock_member(&from)?) } else { None };
     let (remains, days) = if from.is_dir() {
         if !key.is_none() {
-            bail!("{} is a data directory, which is never encrypted: leave out the key", from.display());
+            bail!(
+                "{} is a data directory, whose only key is --data-key-file: leave out the key",
+                from.display()
+            );
+        }
+        if !data_key::unlock(&from, data_key.as_ref())? {
+            bail!("{} is only partly encrypted: start its node once with the data key", from.display());
         }
         (RestoreSource::from_data_dir(&from), None)
     } else {
@@ -57,7 +68,9 @@ pub(crate) async fn run(
     let advertise = settings
         .advertise
         .context("the address at which other nodes reach this one is missing: --advertise HOST:PORT")?;
+    data_key::unlock(&data, data_key.as_ref())?;
     let (_lock, _) = (lock(&data)?, must_be_unused(&data)?);
+    data_key::encrypt(&data, data_key.as_ref())?;
     // Stores this address, which is used until the address in the settings changes.
     address::choose(&data, None, Some(&advertise), None);
     let info = NodeInfo { name: settings.name, advertise, admin: settings.admin_advertise, voting };
@@ -156,7 +169,7 @@ fn must_be_unused(data: &Path) -> anyhow::Result<()> {
     let what = || format!("read the data directory {}", data.display());
     for entry in std::fs::read_dir(data).with_context(what)? {
         let name = entry.with_context(what)?.file_name();
-        if name != "lock" && name != "lost+found" {
+        if name != "lock" && name != "lost+found" && name != data_key::FILE {
             bail!(
                 "{} is not empty (it contains {}): move the directory away, or choose an empty one",
                 data.display(),

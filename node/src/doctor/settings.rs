@@ -27,7 +27,8 @@ pub(super) fn shared(settings: &Settings) -> BTreeMap<String, String> {
         ("headers_max", limits.headers_max.to_string()),
         ("underscores_in_headers", settings.limits.underscores_in_headers.to_string()),
         ("body_bytes_max", format!("{:?}", limits.body_bytes_max)),
-        // The path may differ, for example on a shared mount.
+        // The keys may differ, and so may the paths, for example on a shared mount.
+        ("data_key_file", settings.data_key.is_some().to_string()),
         ("backup_dir", settings.backup_dir.is_some().to_string()),
     ];
     let mut values = Vec::from(values);
@@ -72,12 +73,15 @@ pub(crate) fn compare(
             ProblemKind::SettingsDiffer,
             name,
             format!("the setting {name} differs between {groups}"),
-            if name.starts_with("backup_") {
+            if name.starts_with("backup_") || name == "data_key_file" {
                 "not affected"
             } else {
                 "may get different responses from different nodes"
             },
-            format!("set {name} to the same value on all nodes, and restart them"),
+            match name.as_str() {
+                "data_key_file" => "give each node a data key, and restart it".to_owned(),
+                _ => format!("set {name} to the same value on all nodes, and restart them"),
+            },
         );
         Some(FoundProblem { since_ms: now_ms, nodes: by_value.into_values().flatten().collect(), ..problem })
     });

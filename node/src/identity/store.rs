@@ -1,9 +1,10 @@
 //! Small secret files with JSON and a checksum. Only the owner can read them, and they are replaced
-//! atomically.
+//! atomically. With a data key, they are encrypted.
 
 use std::{fs, io::ErrorKind, path::Path};
 
 use base::file::{sync_parent, write_atomically};
+use journal::encryption;
 use model::{NodeId, cluster::Secret};
 use raft::PublicKeys;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -29,7 +30,7 @@ pub(super) struct Stored {
 
 /// Reads a file. Returns `None` if it does not exist.
 pub(crate) fn read<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, Error> {
-    let text = match fs::read(file) {
+    let text = match encryption::read(file) {
         Ok(text) => text,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(source) => return Err(Error::File { file: file.to_owned(), source }),
@@ -55,7 +56,9 @@ fn seal(json: &[u8]) -> String {
 pub(crate) fn write<T: Serialize>(file: &Path, value: &T) -> Result<(), Error> {
     let mut text = serde_json::to_vec_pretty(value).map_err(|error| Error::Certificate(error.to_string()))?;
     text.extend_from_slice(seal(&text).as_bytes());
-    write_atomically(file, &text).map_err(|source| Error::File { file: file.to_owned(), source })
+    encryption::encode(file, &text)
+        .and_then(|stored| write_atomically(file, &stored))
+        .map_err(|source| Error::File { file: file.to_owned(), source })
 }
 
 /// Removes the file durably, if it exists.

@@ -13,6 +13,8 @@ use tokio::net::UnixListener;
 
 /// The name of the admin socket in the data directory.
 pub(crate) const SOCKET_FILE: &str = "admin.sock";
+/// The name prefix of directories with the data of a removed member.
+pub(crate) const OLD_DIR_PREFIX: &str = "removed-";
 
 /// The files and directories that contain secrets. Copying may have loosened their permissions.
 const SECRET_FILES: [&str; 5] = ["identity.json", "forming.json", "log", "snapshots", "store"];

@@ -4,6 +4,7 @@
 use std::{io::ErrorKind, path::Path};
 
 use base::file::write_atomically;
+use journal::encryption;
 use serde::{Serialize, de::DeserializeOwned};
 
 /// The name of such a file. All methods get the data directory as `data`.
@@ -15,7 +16,7 @@ impl StoredFile {
     pub(crate) fn load<T: Default>(self, data: &Path, decode: impl Fn(&[u8]) -> anyhow::Result<T>) -> T {
         let file = data.join(self.0);
         let read = || -> anyhow::Result<T> {
-            match std::fs::read(&file) {
+            match encryption::read(&file) {
                 Err(error) if error.kind() == ErrorKind::NotFound => Ok(T::default()),
                 sealed => decode(journal::open(self.0.as_bytes(), &sealed?)?),
             }
@@ -29,7 +30,8 @@ impl StoredFile {
     /// Replaces the file. Logs an error, and returns `false` then. Blocks on file I/O.
     pub(crate) fn save(self, data: &Path, content: &[u8]) -> bool {
         let file = data.join(self.0);
-        write_atomically(&file, &journal::seal(self.0.as_bytes(), content))
+        encryption::encode(&file, &journal::seal(self.0.as_bytes(), content))
+            .and_then(|stored| write_atomically(&file, &stored))
             .inspect_err(|error| tracing::warn!(%error, file = %file.display(), "can't store a file"))
             .is_ok()
     }

@@ -13,18 +13,25 @@ use tokio::time::{sleep, timeout};
 use super::Runner;
 use crate::{
     cluster::member::{self, Member},
-    identity, traffic,
+    identity,
+    os::{data_dir::OLD_DIR_PREFIX, data_key},
+    traffic,
 };
 
 /// The marker, with the id of the removed member.
 pub(super) const MARKER_FILE: &str = "removed.json";
 /// The addresses of the other members at the time of the last removal.
 const ADDRESSES_FILE: &str = "former-members.json";
-/// The name prefix of directories with old data.
-const OLD_DIR_PREFIX: &str = "removed-";
 /// Entries of the data directory that stay, at least in part.
-const PRESERVED_ENTRIES: [&str; 6] =
-    [MARKER_FILE, ADDRESSES_FILE, super::restored::MOVE_FILE, "lock", traffic::FOLDER, "lost+found"];
+const PRESERVED_ENTRIES: [&str; 7] = [
+    MARKER_FILE,
+    ADDRESSES_FILE,
+    super::restored::MOVE_FILE,
+    data_key::FILE,
+    "lock",
+    traffic::FOLDER,
+    "lost+found",
+];
 /// How often a node checks whether it was removed.
 const INTERVAL: Duration = Duration::from_millis(200);
 /// The time between two requests about an eviction, and the time limit for each.

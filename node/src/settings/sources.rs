@@ -71,7 +71,10 @@ impl RawSettings {
     }
 
     /// Checks the settings. The error lists all invalid settings at once.
-    pub(crate) fn check(self) -> anyhow::Result<Settings> {
+    pub(crate) fn check(mut self) -> anyhow::Result<Settings> {
+        if let Some(file) = systemd_credential("data-key") {
+            self = self.or("data_key_file", &file);
+        }
         let mut reader = Reader { input: self.input, errors: self.errors, ..Reader::default() };
         let mut settings = Settings::read(&mut reader);
         anyhow::ensure!(
@@ -82,6 +85,12 @@ impl RawSettings {
         settings.derive_addresses();
         Ok(settings)
     }
+}
+
+/// Returns the path of a credential that systemd has passed to this service (systemd.exec(5)).
+fn systemd_credential(name: &str) -> Option<String> {
+    let file = format!("{}/{name}", std::env::var("CREDENTIALS_DIRECTORY").ok()?);
+    Path::new(&file).exists().then_some(file)
 }
 
 fn read_file(path: &Path) -> anyhow::Result<toml::Table> {

@@ -16,7 +16,11 @@ use model::{
     tcp_route::PROXY_TLS,
 };
 
-use crate::{identity::check_address, os::data_dir::SOCKET_FILE, tokens::JoinSecret};
+use crate::{
+    identity::check_address,
+    os::{data_dir::SOCKET_FILE, data_key::DataKey},
+    tokens::JoinSecret,
+};
 
 /// The minimum of the setting `traffic_disk` if it is not 0, in bytes.
 const TRAFFIC_DISK_MIN: u64 = 16 << 20;
@@ -145,6 +149,11 @@ pub(super) fn join_secret() -> Parser<JoinSecret> {
         JoinSecret::new(&text)
             .ok_or_else(|| format!("{}: has less than {} characters", file.display(), JoinSecret::BYTES_MIN))
     })
+}
+
+/// Reads the keys from a file.
+pub(super) fn data_key() -> Parser<DataKey> {
+    path("FILE").and_then(DataKey::read)
 }
 
 pub(super) fn token_file() -> Parser<PathBuf> {

@@ -27,6 +27,7 @@ mod doc_examples;
 mod docs;
 mod doctor;
 mod drains;
+mod encryption;
 mod extremes;
 mod failures;
 mod floating;

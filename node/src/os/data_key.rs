@@ -1,0 +1,283 @@
+//! The data key, which encrypts the data directory (docs/adr/0145).
+//!
+//! A random key encrypts the files. The data key only wraps that key, in [`FILE`].
+
+use std::{
+    fs::{self, File},
+    io::{self, ErrorKind},
+    path::{Path, PathBuf},
+};
+
+use anyhow::Context;
+use base::{
+    file::{sync_parent, write_atomically},
+    hex,
+    secret::{self, Form},
+};
+use journal::{
+    SystemFiles,
+    encryption::{self, Cipher, KEY_BYTES},
+};
+use raft::Storage;
+
+use super::data_dir::OLD_DIR_PREFIX;
+use crate::tokens;
+
+/// The file in the data directory with the wrapped key.
+pub(crate) const FILE: &str = "wrapped-key";
+/// The entries of a data directory that the first start with a key rewrites, with their temporary
+/// files. The store is built anew. No other entry can have a secret.
+const REWRITTEN: [&str; 10] = [
+    "identity.json",
+    "forming.json",
+    "joining.json",
+    "move.json",
+    "dns-answers",
+    "notifications",
+    "rate-limits",
+    "log",
+    "snapshots",
+    "gateway/spools",
+];
+
+/// The keys in a key file: the current one, and during a rotation the previous one.
+#[derive(Debug, Clone)]
+pub(crate) struct DataKey {
+    file: PathBuf,
+    current: Cipher,
+    previous: Option<Cipher>,
+}
+
+/// The data directory is encrypted, and can't be opened. Its data is not damaged.
+#[derive(Debug, thiserror::Error)]
+#[error("{} is encrypted, {reason}. Nothing was changed", data.display())]
+pub(crate) struct Locked {
+    data: PathBuf,
+    reason: String,
+}
+
+/// The content of [`FILE`].
+struct Wrapped {
+    key: [u8; KEY_BYTES],
+    /// False until all files are encrypted.
+    is_complete: bool,
+}
+
+impl DataKey {
+    /// Reads a key file. The error never contains a part of it.
+    pub(crate) fn read(file: PathBuf) -> Result<Self, String> {
+        let text =
+            secret::read_file(&file, Form::Text).map_err(|error| format!("{}: {error}", file.display()))?;
+        let parse = |line: &str| hex::decode_array(&line.to_ascii_lowercase()).map(|key| Cipher::new(&key));
+        let keys: Option<Vec<Cipher>> = text.split_whitespace().map(parse).collect();
+        match keys.as_deref() {
+            Some([current, previous @ ..]) if previous.len() <= 1 => {
+                Ok(Self { file, current: current.clone(), previous: previous.first().cloned() })
+            }
+            _ => Err(format!(
+                "{}: must have one or two lines of 64 hexadecimal digits, as from `openssl rand -hex 32`",
+                file.display()
+            )),
+        }
+    }
+
+    /// True if the key file, or a link to it, is in this directory.
+    pub(crate) fn is_inside(&self, data: &Path) -> bool {
+        self.file.ancestors().take(2).any(|path| is_inside(path, data))
+    }
+}
+
+/// True if `path` exists, and leads into the directory `data`.
+pub(crate) fn is_inside(path: &Path, data: &Path) -> bool {
+    matches!((fs::canonicalize(path), fs::canonicalize(data)), (Ok(path), Ok(data)) if path.starts_with(&data))
+}
+
+impl Wrapped {
+    fn decrypt(cipher: &Cipher, message: &[u8]) -> Option<Self> {
+        let plain = cipher.decrypt(FILE.as_bytes(), message)?;
+        let (key, rest) = plain.split_first_chunk::<KEY_BYTES>()?;
+        Some(Self { key: *key, is_complete: rest.first() == Some(&1) })
+    }
+
+    fn store(&self, data: &Path, key: &DataKey) -> io::Result<()> {
+        let plain = [&self.key[..], &[u8::from(self.is_complete)][..]].concat();
+        let message = key.current.encrypt(FILE.as_bytes(), &plain);
+        // The checksum tells damage from a wrong key.
+        write_atomically(&data.join(FILE), &journal::seal(FILE.as_bytes(), &message))
+    }
+}
+
+/// Mounts the key of an encrypted directory. Returns it, and whether the current data key wraps it.
+/// Returns `None` for a plain directory.
+fn mount(data: &Path, key: Option<&DataKey>) -> anyhow::Result<Option<(Wrapped, bool)>> {
+    let locked = |reason: String| Locked { data: data.to_owned(), reason };
+    let lost = |how: &str| {
+        locked(format!(
+            "but its file {FILE} is {how}. Put back a copy of that file, or move the directory away and join as a new node"
+        ))
+    };
+    let record = match fs::read(data.join(FILE)) {
+        Ok(record) => record,
+        Err(error) if is_absent(&error) && has_encrypted_file(data) => return Err(lost("missing").into()),
+        Err(error) if is_absent(&error) => return Ok(None),
+        Err(error) => {
+            return Err(error).with_context(|| format!("use the data directory {}", data.display()));
+        }
+    };
+    let message = journal::open(FILE.as_bytes(), &record).map_err(|_| lost("damaged"))?;
+    let key =
+        key.ok_or_else(|| locked("and needs its data key: give it with --data-key-file FILE".to_owned()))?;
+    let by_current = Wrapped::decrypt(&key.current, message).map(|wrapped| (wrapped, true));
+    let found = by_current.or_else(|| Some((Wrapped::decrypt(key.previous.as_ref()?, message)?, false)));
+    let (wrapped, is_current) = found.ok_or_else(|| {
+        locked(format!(
+            "but not with the data key in {}. Give the right key. For a rotation, put the old key in the second line",
+            key.file.display()
+        ))
+    })?;
+    Cipher::new(&wrapped.key).mount(data);
+    Ok(Some((wrapped, is_current)))
+}
+
+/// Lets this process read the small files of a data directory, which may be encrypted. Changes nothing.
+/// Returns `false` if [`encrypt`] was interrupted: then the log and the snapshot can't be read yet.
+///
+/// # Errors
+/// [`Locked`] if the key is missing or wrong.
+pub(crate) fn unlock(data: &Path, key: Option<&DataKey>) -> anyhow::Result<bool> {
+    Ok(mount(data, key)?.is_none_or(|(wrapped, _)| wrapped.is_complete))
+}
+
+/// Prepares a locked data directory for use. With a key, encrypts the files that are still plain, and
+/// finishes a rotation. After a crash, the next call continues.
+///
+/// # Errors
+/// [`Locked`] if the key is missing or wrong. Also fails if the disk does.
+pub(crate) fn encrypt(data: &Path, key: Option<&DataKey>) -> anyhow::Result<()> {
+    let found = mount(data, key)?;
+    let Some(key) = key else { return Ok(()) };
+    let what = || format!("encrypt the data directory {}", data.display());
+    let (mut wrapped, is_current) =
+        found.unwrap_or_else(|| (Wrapped { key: tokens::random(), is_complete: false }, false));
+    if is_current {
+        // An earlier process may have been killed before the name of the file was durable.
+        sync_parent(&data.join(FILE)).with_context(what)?;
+    } else {
+        wrapped.store(data, key).with_context(what)?;
+    }
+    if !wrapped.is_complete {
+        let cipher = Cipher::new(&wrapped.key);
+        cipher.mount(data);
+        rewrite(data, &cipher).with_context(what)?;
+        wrapped.is_complete = true;
+        wrapped.store(data, key).with_context(what)?;
+        tracing::info!(folder = %data.display(), "encrypted the data directory");
+    }
+    Ok(())
+}
+
+fn rewrite(data: &Path, cipher: &Cipher) -> anyhow::Result<()> {
+    for folder in with_old_data(data)? {
+        Storage::delete_store(&folder)?;
+    }
+    for file in secret_files(data)? {
+        encryption::rewrite(&SystemFiles, cipher, &file).with_context(|| file.display().to_string())?;
+    }
+    Ok(())
+}
+
+fn is_absent(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
+}
+
+fn has_encrypted_file(data: &Path) -> bool {
+    let is_encrypted = |path: &PathBuf| File::open(path).and_then(|file| encryption::is_encrypted(&file));
+    secret_files(data).unwrap_or_default().iter().any(|path| is_encrypted(path).unwrap_or(false))
+}
+
+/// Returns the data directory, and its directories with the data of removed members.
+fn with_old_data(data: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut folders = vec![data.to_owned()];
+    for entry in fs::read_dir(data)? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with(OLD_DIR_PREFIX) && entry.path().is_dir() {
+            folders.push(entry.path());
+        }
+    }
+    Ok(folders)
+}
+
+/// Lists the files in the entries [`REWRITTEN`].
+fn secret_files(data: &Path) -> io::Result<Vec<PathBuf>> {
+    let (mut pending, mut files) = (Vec::new(), Vec::new());
+    for folder in with_old_data(data)? {
+        pending.extend(
+            REWRITTEN.iter().flat_map(|name| [folder.join(name), folder.join(format!("{name}.tmp"))]),
+        );
+    }
+    while let Some(path) = pending.pop() {
+        if path.is_dir() {
+            for entry in fs::read_dir(&path)? {
+                pending.push(entry?.path());
+            }
+        } else if path.is_file() {
+            files.push(path);
+        }
+    }
+    Ok(files)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn key_file(folder: &Path, text: &str) -> Result<DataKey, String> {
+        fs::write(folder.join("key"), text).unwrap();
+        DataKey::read(folder.join("key"))
+    }
+
+    #[test]
+    fn a_key_file_has_one_or_two_keys_and_is_found_through_links() {
+        let (dir, data, key) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), "aB".repeat(32));
+        for bad in [String::new(), "abab".to_owned(), format!("{key}\n{key}\n{key}"), format!("{key}\nabab")]
+        {
+            assert!(!key_file(dir.path(), &bad).unwrap_err().contains("abab"));
+        }
+        assert!(!key_file(dir.path(), &format!("{key}\r\n{key}\r\n")).unwrap().is_inside(data.path()));
+        assert!(key_file(data.path(), &key).unwrap().is_inside(data.path()));
+        std::os::unix::fs::symlink(data.path().join("key"), dir.path().join("link")).unwrap();
+        assert!(DataKey::read(dir.path().join("link")).unwrap().is_inside(data.path()));
+    }
+
+    #[test]
+    fn an_interrupted_rewrite_continues_and_covers_old_data_and_temporary_files() {
+        let (keys, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (key, data) = (key_file(keys.path(), &"ab".repeat(32)).unwrap(), dir.path());
+        let names = ["identity.json", "move.json.tmp", "log/1", "removed-7/log/1", "gateway/spools/a/1"];
+        let stores = ["store/db", "removed-7/store/db"];
+        for path in names.iter().chain(&stores).map(|name| data.join(name)) {
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, "a secret").unwrap();
+        }
+        // The copy of this file can't be created.
+        fs::create_dir(data.join("log/1.encrypting")).unwrap();
+        assert!(!encrypt(data, Some(&key)).unwrap_err().is::<Locked>());
+        assert!(!unlock(data, Some(&key)).unwrap());
+        assert!(unlock(data, None).unwrap_err().is::<Locked>());
+        fs::remove_dir(data.join("log/1.encrypting")).unwrap();
+        encrypt(data, Some(&key)).unwrap();
+        assert!(unlock(data, Some(&key)).unwrap());
+        for path in names.map(|name| data.join(name)) {
+            assert!(!String::from_utf8_lossy(&fs::read(&path).unwrap()).contains("secret"));
+            assert_eq!(encryption::read(&path).unwrap(), b"a secret");
+        }
+        assert!(stores.iter().all(|name| !data.join(name).exists()));
+
+        fs::write(data.join(FILE), "damaged").unwrap();
+        assert!(encrypt(data, Some(&key)).unwrap_err().to_string().contains("is damaged"));
+        fs::remove_file(data.join(FILE)).unwrap();
+        for key in [None, Some(&key)] {
+            assert!(encrypt(data, key).unwrap_err().to_string().contains("is missing"));
+        }
+    }
+}
