@@ -31,7 +31,7 @@ pub use self::text::{PROTECTED_HEADERS, REGEX_LEVELS_MAX, regex_error};
 pub use crate::violation::VIOLATIONS_MAX;
 use crate::{
     Change, Config, Kind, Name, Op, PolicyCatalog, Violation, file_set, floating_ip::FLOATING_IPS_MAX,
-    named_secret, requirement::REQUIREMENTS_MAX, revocation, schema, sink,
+    named_secret, requirement::REQUIREMENTS_MAX, revocation, schema, sink, sso,
 };
 
 /// The maximum number of objects of most kinds.
@@ -46,6 +46,7 @@ fn count_max(kind: Kind) -> usize {
         Kind::Sink => sink::SINKS_MAX,
         Kind::Requirement => REQUIREMENTS_MAX,
         Kind::FloatingIp => FLOATING_IPS_MAX,
+        Kind::Sso => sso::SSO_MAX,
         _ => OBJECTS_MAX,
     }
 }
@@ -149,7 +150,7 @@ fn check_object(config: &Config, kind: Kind, name: &Name, violations: &mut Viola
         }
         Kind::Consumer => route::check_labels(&config.consumers.get(name)?.spec.labels, violations),
         Kind::Policy | Kind::Group | Kind::Key | Kind::RotatingKey | Kind::Sink => {}
-        Kind::Secret | Kind::Revocation | Kind::Schema | Kind::RuleSet => {}
+        Kind::Secret | Kind::Revocation | Kind::Schema | Kind::RuleSet | Kind::Sso => {}
     }
     Some(())
 }

@@ -11,7 +11,7 @@ pub(crate) use self::alias::Aliases;
 pub use crate::entry::StoredObject;
 use crate::{
     Certificate, Consumer, Drains, Entry, FileSet, FloatingIp, Group, Key, Kind, Name, NamedSecret, Objects,
-    Policy, Requirement, Revision, Revocation, RotatingKey, Route, Sink, TcpRoute, Upstream,
+    Policy, Requirement, Revision, Revocation, RotatingKey, Route, Sink, Sso, TcpRoute, Upstream,
     claims::{self, Claims},
     key::{Keys, StoredKey},
     removed,
@@ -95,6 +95,8 @@ pub struct Config {
     pub requirements: Objects<Requirement>,
     /// Addresses that one node at a time answers for.
     pub floating_ips: Objects<FloatingIp>,
+    /// Identity providers for the logins of admins.
+    pub sso: Objects<Sso>,
     /// Objects from a newer version that this version cannot parse. A node that has any continues
     /// to serve its last Plan.
     pub unreadable: OrdMap<(Kind, Name), UnreadableObject>,
@@ -137,6 +139,7 @@ macro_rules! with_objects {
             Kind::Sink => { let $map = $($config)+.sinks; $use }
             Kind::Requirement => { let $map = $($config)+.requirements; $use }
             Kind::FloatingIp => { let $map = $($config)+.floating_ips; $use }
+            Kind::Sso => { let $map = $($config)+.sso; $use }
         }
     };
 }

@@ -10,8 +10,8 @@ use crate::file_set;
 pub const OBJECT_BYTES_MAX: usize = 64 << 10;
 /// The version of the document format.
 pub(crate) const DOCUMENT_VERSION: u64 = 1;
-/// The kinds of objects in a document. The others contain secrets or are generated, so they have
-/// their own commands.
+/// The kinds of objects in a document. The others contain secrets, are generated or grant
+/// access to the admin API, so they have their own commands.
 pub(crate) const DOCUMENT_KINDS: [Kind; 9] = [
     Kind::Upstream,
     Kind::Policy,
@@ -76,6 +76,8 @@ pub enum Kind {
     Requirement,
     /// [`FloatingIp`](crate::FloatingIp).
     FloatingIp,
+    /// [`Sso`](crate::Sso).
+    Sso,
 }
 
 /// Calls the macro `$use` with the name of the type of a kind's objects.
@@ -97,6 +99,7 @@ macro_rules! with_type {
             Kind::Sink => $use!(Sink),
             Kind::Requirement => $use!(Requirement),
             Kind::FloatingIp => $use!(FloatingIp),
+            Kind::Sso => $use!(Sso),
         }
     };
 }
@@ -133,6 +136,7 @@ impl Kind {
             Self::Sink => "sinks",
             Self::Requirement => "requirements",
             Self::FloatingIp => "floating_ips",
+            Self::Sso => "sso",
         }
     }
 

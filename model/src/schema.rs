@@ -123,6 +123,7 @@ fn description(kind: Kind) -> &'static str {
         Kind::Sink => "Receivers of traces, log lines and notifications, by name.",
         Kind::Requirement => "Policies that requests need, whichever route takes them, by name.",
         Kind::FloatingIp => "IP addresses that move to another node if their node fails, by name.",
+        Kind::Sso => "Identity providers for the logins of admins, by name.",
     }
 }
 

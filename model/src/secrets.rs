@@ -115,7 +115,12 @@ pub fn list(
                 with_credentials.extend(names.map(|name| format!("{kind} {name}")));
             }
             // There is no wildcard, so that the compiler reminds us to consider a new kind.
-            Kind::Revocation | Kind::Schema | Kind::RuleSet | Kind::Requirement | Kind::FloatingIp => {}
+            Kind::Revocation
+            | Kind::Schema
+            | Kind::RuleSet
+            | Kind::Requirement
+            | Kind::FloatingIp
+            | Kind::Sso => {}
         }
     }
     add(CREDENTIALS, &mut with_credentials.into_iter());

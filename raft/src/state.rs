@@ -97,6 +97,7 @@ pub(crate) fn kind_byte(kind: Kind) -> u8 {
         Kind::Sink => 14,
         Kind::Requirement => 15,
         Kind::FloatingIp => 16,
+        Kind::Sso => 17,
     }
 }
 

@@ -68,7 +68,7 @@ macro_rules! operations {
 /// The access that an operation requires: none, or at least a [`Role`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// No token is needed. Neither the query nor the body of such a request is read.
+    /// No token is needed. The query is not read, and the body only for [`Declaration::is_login`].
     Public,
     /// [`Role::Viewer`].
     Viewer,
@@ -105,6 +105,9 @@ pub struct Declaration {
     /// True if the operation creates a secret. It ignores `Idempotency-Key`, because a repeated
     /// request would show a second secret that was never stored.
     pub creates_secret: bool,
+    /// True for a public operation that talks to identity providers. Its body is read, and only a
+    /// limited number of such requests run at once.
+    pub is_login: bool,
     /// True if the operation is only available on the local socket.
     pub is_socket_only: bool,
     /// True if a node still answers after it was removed from its cluster.
@@ -130,6 +133,7 @@ impl Declaration {
             has_document: false,
             takes_if_match: false,
             creates_secret: false,
+            is_login: false,
             is_socket_only: false,
             works_when_removed: false,
             method,

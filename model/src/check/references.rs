@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use super::Violations;
 use crate::{
     Certificate, Change, Config, Consumer, Group, Kind, Name, Objects, Op, Policy, PolicyCatalog,
-    Requirement, Route, Sink, TcpRoute, Upstream, key::StoredKey, policy::Reference, suggest, text_or_secret,
+    Requirement, Route, Sink, Sso, TcpRoute, Upstream, key::StoredKey, policy::Reference, suggest,
+    text_or_secret,
 };
 
 /// The maximum number of missing objects in a change for which a similar name is searched.
@@ -71,6 +72,11 @@ fn sink_references(sink: &Sink) -> Vec<Reference> {
     secrets.chain(path).chain([Reference::new("upstream", Kind::Upstream, &sink.upstream)]).collect()
 }
 
+fn sso_references(sso: &Sso) -> Vec<Reference> {
+    let secret = sso.client.iter().filter_map(|client| client.secret.as_ref());
+    secret.map(|name| Reference::new("client.secret", Kind::Secret, name)).collect()
+}
+
 /// Returns a policy's references. If its settings can't be parsed, any of the `suspects` whose name
 /// occurs in them counts as referenced.
 fn policy_references(
@@ -94,7 +100,9 @@ fn referring_kinds(kind: Kind) -> &'static [Kind] {
         Kind::Group => &[Kind::Consumer, Kind::Policy],
         Kind::Consumer => &[Kind::Key, Kind::Policy],
         Kind::Certificate => &[Kind::Upstream],
-        Kind::Secret => &[Kind::Route, Kind::Policy, Kind::Upstream, Kind::Sink, Kind::Certificate],
+        Kind::Secret => {
+            &[Kind::Route, Kind::Policy, Kind::Upstream, Kind::Sink, Kind::Certificate, Kind::Sso]
+        }
         Kind::Schema | Kind::RuleSet => &[Kind::Policy],
         Kind::Route
         | Kind::Key
@@ -103,7 +111,8 @@ fn referring_kinds(kind: Kind) -> &'static [Kind] {
         | Kind::RotatingKey
         | Kind::Sink
         | Kind::Requirement
-        | Kind::FloatingIp => &[],
+        | Kind::FloatingIp
+        | Kind::Sso => &[],
     }
 }
 
@@ -145,6 +154,7 @@ fn for_each_reference(
         Kind::Sink => of(&config.sinks, name, sink_references, &mut each),
         Kind::Requirement => of(&config.requirements, name, requirement_references, &mut each),
         Kind::Certificate => of(&config.certificates, name, certificate_references, &mut each),
+        Kind::Sso => of(&config.sso, name, sso_references, &mut each),
         Kind::Secret
         | Kind::Revocation
         | Kind::RotatingKey

@@ -93,7 +93,8 @@ pub fn check_applied(catalog: &Catalog, config: &Config, after: &Config, change:
             | Kind::Revocation
             | Kind::RotatingKey
             | Kind::RuleSet
-            | Kind::FloatingIp => {}
+            | Kind::FloatingIp
+            | Kind::Sso => {}
         }
     }
     policies.into_iter().for_each(|name| check_policy(catalog, after, name, &mut violations));
