@@ -5,16 +5,21 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::{Config, Consumer, Kind, Name, Op, Policy, expressions::SECRET_CALL};
+use crate::{Config, Consumer, Kind, Name, Op, Policy, cluster::Login, expressions::SECRET_CALL};
 
 impl Config {
+    /// True if the `sso` of a login exists, and has not changed since.
+    pub fn upholds(&self, login: &Login) -> bool {
+        self.get(Kind::Sso, &login.sso).is_some_and(|sso| sso.changed == login.sso_changed)
+    }
+
     /// True if this operation is part of revoking access, and can't grant any. `now_s` is the
     /// current time, in seconds since the Unix epoch.
     pub fn only_revokes_access(&self, op: &Op, now_s: u64) -> bool {
         match op {
             // Only the cluster creates rotating keys. It rotates them to invalidate tokens and
             // sessions.
-            Op::Delete { kind: Kind::Key | Kind::Consumer | Kind::RotatingKey, .. }
+            Op::Delete { kind: Kind::Key | Kind::Consumer | Kind::RotatingKey | Kind::Sso, .. }
             | Op::Put { kind: Kind::RotatingKey, .. } => true,
             // Expired revocations must be deleted, or they would use up the limit.
             Op::Delete { kind: Kind::Revocation, name } => {
@@ -109,6 +114,7 @@ mod tests {
         for op in [
             delete(Kind::Key, "a"),
             delete(Kind::Consumer, "a"),
+            delete(Kind::Sso, "a"),
             put(Kind::Revocation, "a", revocation),
             put(Kind::Revocation, "b", revocation),
             put(Kind::Consumer, "a", r#"{"groups":["g"],"disabled":true}"#),
@@ -118,6 +124,7 @@ mod tests {
         }
         for op in [
             put(Kind::Key, "a", "{}"),
+            put(Kind::Sso, "a", "{}"),
             delete(Kind::Policy, "a"),
             // A less specific route could take the requests.
             delete(Kind::Route, "a"),

@@ -2,6 +2,7 @@
 //! secrets.
 
 mod change;
+mod logins;
 mod voting;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     change::{ClusterChange, ClusterOutcome},
+    logins::{Login, Logins},
     voting::{Presence, Voting},
 };
 pub use crate::redacted::Secret;
@@ -26,7 +28,7 @@ pub const REJOIN_ADVICE: &str = "With `join` and a join secret, the node joins a
     next start if an admin has removed it. Without them, stop it, empty its data directory, start it and join";
 /// The maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 256;
-/// The maximum number of join tokens, and also of admin tokens.
+/// The maximum number of join tokens, and also of admin tokens besides those from logins.
 pub const TOKENS_MAX: usize = 1_000;
 
 /// The replicated state of a cluster besides the configuration. Empty until the cluster is formed.
@@ -39,8 +41,11 @@ pub struct Cluster {
     pub nodes: BTreeMap<NodeId, Node>,
     /// Tokens that let nodes join, by id.
     pub join_tokens: BTreeMap<String, JoinToken>,
-    /// Tokens for the admin API, by id.
+    /// The tokens for the admin API that admins have created, by id.
     pub admin_tokens: BTreeMap<String, AdminToken>,
+    /// The tokens for the admin API that logins have created. Each is stored as its own record.
+    #[serde(skip)]
+    pub logins: Logins,
     /// The keys that encrypt gossip, newest first. Each of them can decrypt it.
     pub gossip_keys: Vec<GossipKey>,
     /// TLS session tickets are encrypted under keys derived from this secret (64 hexadecimal
@@ -191,6 +196,16 @@ pub struct MemberSecrets {
 }
 
 impl Cluster {
+    /// Returns the admin token with this id, also one from a login, and the id as it is stored.
+    pub fn admin_token(&self, id: &str) -> Option<(&String, &AdminToken)> {
+        self.admin_tokens.get_key_value(id).or_else(|| self.logins.token(id))
+    }
+
+    /// Returns all admin tokens with their ids. Those from logins come last.
+    pub fn all_admin_tokens(&self) -> impl Iterator<Item = (&String, &AdminToken)> {
+        self.admin_tokens.iter().chain(self.logins.iter().map(|(id, login)| (id, &login.token)))
+    }
+
     /// Returns the name of a node for messages, or its id if it is not a member. A name that
     /// several members have is followed by the id, as in `gw#4`.
     #[must_use]

@@ -120,6 +120,7 @@ impl ClusterChange {
             Self::PutJoinToken { id, .. } | Self::DeleteJoinToken { id } => one("join_token", id.clone()),
             // Several tokens can have the same label.
             Self::PutAdminToken { id, token } => one("admin_token", format!("{id} ({})", token.label)),
+            Self::LogIn { id, login } => one("admin_token", format!("{id} ({})", login.token.label)),
             Self::DeleteAdminToken { id } => one("admin_token", id.clone()),
             Self::Order { change: OrderChange::Request { name, .. } } => {
                 vec![Subject::object(Kind::Certificate, name)]

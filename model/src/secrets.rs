@@ -60,7 +60,8 @@ pub fn list(
         founding,
         nodes: _,
         join_tokens,
-        admin_tokens,
+        admin_tokens: _,
+        logins: _,
         gossip_keys,
         ticket_secret,
         leaving: _,
@@ -124,7 +125,7 @@ pub fn list(
         }
     }
     add(CREDENTIALS, &mut with_credentials.into_iter());
-    add(ADMIN_TOKENS, &mut admin_tokens.iter().map(|(id, token)| format!("{id} {}", token.label)));
+    add(ADMIN_TOKENS, &mut cluster.all_admin_tokens().map(|(id, token)| format!("{id} {}", token.label)));
     add("join tokens, as digests", &mut join_tokens.keys().cloned());
     let formed = usize::from(founding.is_some());
     let unnamed = [

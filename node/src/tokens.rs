@@ -151,7 +151,7 @@ impl JoinSecret {
 /// `now_ms` (milliseconds since the Unix epoch). The secret is compared in constant time.
 pub fn verify_admin<'c>(cluster: &'c Cluster, text: &str, now_ms: u64) -> Option<(&'c str, &'c AdminToken)> {
     let token = Admin::parse(text).ok()?;
-    let (id, known) = cluster.admin_tokens.get_key_value(&token.id)?;
+    let (id, known) = cluster.admin_token(&token.id)?;
     let shown = sha256_hex(token.secret.as_bytes());
     let good = constant_time_eq(&shown, &known.digest) && known.expires_at_ms.is_none_or(|end| now_ms < end);
     good.then_some((id, known))
@@ -159,7 +159,7 @@ pub fn verify_admin<'c>(cluster: &'c Cluster, text: &str, now_ms: u64) -> Option
 
 /// Looks up a token's label by its id, for logging. Checks neither the secret nor the expiry.
 pub(crate) fn admin_label<'c>(cluster: &'c Cluster, text: &str) -> Option<&'c str> {
-    let token = cluster.admin_tokens.get(&Admin::parse(text).ok()?.id)?;
+    let (_, token) = cluster.admin_token(&Admin::parse(text).ok()?.id)?;
     Some(&token.label)
 }
 

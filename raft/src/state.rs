@@ -28,7 +28,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 pub(crate) use self::encoding::{object_record, stored_object};
 use self::{
-    cluster::{cluster_parts, has_long_id, secrets},
+    cluster::{cluster_parts, has_long_id, login_part, secrets},
     history::{Applied, History, HistoryKey, Past},
     outcomes::{Outcomes, StoredOutcome},
     record::{OutcomeRecord, Step},
@@ -173,6 +173,7 @@ impl State {
                     for (kind, name) in change.ops.iter().map(Op::target).collect::<BTreeSet<_>>() {
                         self.add_object_steps(kind, name, &before, steps);
                     }
+                    self.end_logins(&change.ops, steps);
                     let configs = (&before, &self.config);
                     self.history.add_change(&applied(request), &change.ops, configs, &mut touched);
                 }
@@ -206,6 +207,10 @@ impl State {
             Command::Cluster(change) if has_long_id(change) => {
                 let reason = "the id of a token, a wait or a drain is too long".to_owned();
                 Response::Cluster(ClusterOutcome::Refused { code: Code::Invalid, reason })
+            }
+            Command::Cluster(ClusterChange::LogIn { login, .. }) if !self.config.upholds(login) => {
+                let reason = format!("the sso {} has just changed: log in again", login.sso);
+                Response::Cluster(ClusterOutcome::Refused { code: Code::Unauthenticated, reason })
             }
             Command::Cluster(change) if let Err(reason) = self.check_rollout(change, request) => {
                 Response::Cluster(ClusterOutcome::Refused { code: Code::Conflict, reason })
@@ -248,6 +253,14 @@ impl State {
         response
     }
 
+    /// Deletes the tokens of each `sso` that these applied operations have changed or deleted.
+    fn end_logins(&mut self, ops: &[Op], steps: &mut Vec<Step>) {
+        if ops.iter().any(|op| op.target().0 == Kind::Sso) {
+            let config = self.config.clone();
+            self.change_cluster(steps, |cluster| cluster.logins.retain(|login| config.upholds(login)));
+        }
+    }
+
     /// Returns the config with its history.
     pub(crate) fn past(&self) -> Past {
         Past { config: self.config.clone(), history: self.history.clone() }
@@ -284,7 +297,7 @@ impl State {
 
     /// Changes the cluster state, and adds the records that have changed to `steps`.
     fn change_cluster<T>(&mut self, steps: &mut Vec<Step>, change: impl FnOnce(&mut Cluster) -> T) -> T {
-        let before = cluster_parts(&self.cluster);
+        let (before, logins) = (cluster_parts(&self.cluster), self.cluster.logins.clone());
         let changed = change(Arc::make_mut(&mut self.cluster));
         let after = cluster_parts(&self.cluster);
         for part in before.keys().filter(|part| !after.contains_key(*part)) {
@@ -294,6 +307,9 @@ impl State {
             if before.get(&part) != Some(&value) {
                 steps.push(Step::set(key(CLUSTER, &part), Some(value)));
             }
+        }
+        for (id, login) in logins.changes(&self.cluster.logins) {
+            steps.push(Step::set(key(CLUSTER, &login_part(id)), login.map(json)));
         }
         changed
     }
@@ -307,6 +323,8 @@ fn applied(request: &Request) -> Applied<'_> {
 #[cfg(test)]
 mod tests {
     use model::{
+        Change, Revision,
+        cluster::{AdminToken, Login, Role},
         event::Action,
         feature::{FEATURE_LEVEL, FeatureLevel},
         orders::OrderChange,
@@ -337,6 +355,39 @@ mod tests {
         state.request(&request, 1, &mut Vec::new());
         let event = state.history.events().next().unwrap();
         assert_eq!((event.objects.len(), event.objects_total), (OBJECTS_MAX, 1_000));
+    }
+
+    #[test]
+    fn a_change_of_an_sso_ends_its_logins_also_those_in_flight() {
+        let name = |text: &str| Name::new(text).unwrap();
+        let put = |sso: &str, issuer: &str| {
+            let doc = format!(r#"{{"issuer":"{issuer}","grants":[]}}"#);
+            Op::Put { kind: Kind::Sso, name: name(sso), doc: doc.as_bytes().into() }
+        };
+        let change = |base, ops| Command::Change(Change { base: Revision(base), ops });
+        let log_in = |id: &str, sso: &str| {
+            let (digest, label) = (String::new(), id.to_owned());
+            let token = AdminToken { digest, role: Role::Admin, label, expires_at_ms: None };
+            let login = Login { token, sso: name(sso), sso_changed: Revision(1), number: 0 };
+            Command::Cluster(ClusterChange::LogIn { id: id.to_owned(), login })
+        };
+        let (mut state, mut steps) = (State::default(), Vec::new());
+        for (command, ids) in [
+            (change(0, vec![put("a", "one"), put("b", "one")]), ""),
+            (log_in("1", "a"), "1"),
+            (log_in("2", "b"), "12"),
+            (change(1, vec![put("a", "two")]), "2"),
+            (log_in("3", "a"), "2"),
+            (change(2, vec![Op::Delete { kind: Kind::Sso, name: name("b") }]), ""),
+            (log_in("4", "b"), ""),
+        ] {
+            state.request(&Request::new("test", command), 1, &mut steps);
+            let mut loaded = State::default();
+            state.records(|space, rest, payload| loaded.load(space, rest, payload)).unwrap();
+            assert_eq!(loaded.cluster.all_admin_tokens().map(|(id, _)| id.as_str()).collect::<String>(), ids);
+        }
+        let record = key(CLUSTER, &login_part("1"));
+        assert!(steps.iter().any(|step| matches!(step, Step::Delete(deleted) if *deleted == record)));
     }
 
     #[test]

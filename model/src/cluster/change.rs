@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AdminToken, Cluster, ConfigFreeze, Founding, GossipKey, JoinToken, MemberSecrets, NODES_MAX, Node,
+    AdminToken, Cluster, ConfigFreeze, Founding, GossipKey, JoinToken, Login, MemberSecrets, NODES_MAX, Node,
     Secret, TOKENS_MAX,
 };
 use crate::{
@@ -110,7 +110,14 @@ pub enum ClusterChange {
         /// The token.
         token: AdminToken,
     },
-    /// Delete an admin token.
+    /// Add the admin token of a login. Refused if its `sso` has changed since the login began.
+    LogIn {
+        /// The id of the token.
+        id: String,
+        /// The token, and where it comes from.
+        login: Login,
+    },
+    /// Delete an admin token, also one from a login.
     DeleteAdminToken {
         /// The id of the token.
         id: String,
@@ -310,8 +317,13 @@ impl Cluster {
                 self.admin_tokens.insert(id.clone(), token.clone());
                 ClusterOutcome::Done
             }
+            ClusterChange::LogIn { id, login } => {
+                self.logins.add(id, login, at_ms);
+                ClusterOutcome::Done
+            }
             ClusterChange::DeleteAdminToken { id } => match self.admin_tokens.remove(id) {
                 Some(_) => ClusterOutcome::Done,
+                None if self.logins.remove(id) => ClusterOutcome::Done,
                 None => refused(Code::NotFound, "no such admin token"),
             },
             ClusterChange::Order { change } => {

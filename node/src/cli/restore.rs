@@ -129,7 +129,7 @@ fn describe(
         founding.epoch,
         remains.objects(),
         cluster.nodes.len(),
-        cluster.admin_tokens.len(),
+        cluster.all_admin_tokens().count(),
     );
     let changed_ms = remains.last_change_ms().and_then(|ms| i64::try_from(ms).ok());
     if let Some(time) = changed_ms.and_then(|ms| Timestamp::from_millisecond(ms).ok()) {

@@ -61,6 +61,7 @@ fn cluster_change_level(change: &ClusterChange) -> FeatureLevel {
         | ClusterChange::PutJoinToken { .. }
         | ClusterChange::DeleteJoinToken { .. }
         | ClusterChange::PutAdminToken { .. }
+        | ClusterChange::LogIn { .. }
         | ClusterChange::DeleteAdminToken { .. }
         | ClusterChange::Order { .. }
         | ClusterChange::Freeze { .. }

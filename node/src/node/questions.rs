@@ -150,8 +150,7 @@ async fn poll_tap(node: Arc<Node>, question: PollTap) -> Result<Result<TapBatch,
 /// Fails if an admin token was deleted. The asking node may have missed the deletion.
 fn check_token(node: &Node, token_id: &str) -> Result<(), String> {
     let member = node.member.require()?;
-    let is_known =
-        token_id.is_empty() || member.consensus.cluster().borrow().admin_tokens.contains_key(token_id);
+    let is_known = token_id.is_empty() || member.consensus.cluster().borrow().admin_token(token_id).is_some();
     if is_known { Ok(()) } else { Err("the admin token is unknown".to_owned()) }
 }
 

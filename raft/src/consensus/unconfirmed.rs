@@ -37,7 +37,9 @@ pub(crate) fn check_edit(waiting: &PendingConfirmation, edit: &Edit, config: &Co
     let is_untouched =
         |consumer: &Name| config.consumers.get(consumer).is_some_and(|one| one.changed != *revision);
     let is_allowed = |op: &Op| match op {
-        Op::Delete { kind, .. } => matches!(kind, Kind::Key | Kind::Revocation | Kind::RotatingKey),
+        Op::Delete { kind, .. } => {
+            matches!(kind, Kind::Key | Kind::Revocation | Kind::RotatingKey | Kind::Sso)
+        }
         Op::Put { kind: Kind::Consumer, name, .. } => is_untouched(name) && config.only_revokes_access(op, 0),
         Op::Put { kind: Kind::Key, doc, .. } => {
             serde_json::from_slice::<Key>(doc).is_ok_and(|key| is_untouched(&key.consumer))

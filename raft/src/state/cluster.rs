@@ -24,13 +24,20 @@ pub(super) fn has_long_id(change: &ClusterChange) -> bool {
     match change {
         ClusterChange::PutJoinToken { id, .. }
         | ClusterChange::PutAdminToken { id, .. }
+        | ClusterChange::LogIn { id, .. }
         | ClusterChange::Drain { address: id, .. }
         | ClusterChange::Order { change: OrderChange::Wait { key: id, .. } } => id.len() > ID_BYTES_MAX,
         _ => false,
     }
 }
 
-/// Splits the cluster state into records, by key suffix (the part after the first byte).
+/// Returns the key suffix of the record of a login.
+pub(super) fn login_part(id: &str) -> Vec<u8> {
+    [b"u", id.as_bytes()].concat()
+}
+
+/// Splits the cluster state into records, by key suffix (the part after the first byte). Logins are
+/// left out: there are too many to encode them for each change.
 pub(super) fn cluster_parts(cluster: &Cluster) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let mut parts = BTreeMap::new();
     if cluster.feature_level.level > 0 {
@@ -122,6 +129,7 @@ pub(super) fn insert_cluster_part(cluster: &mut Cluster, part: &[u8], value: &[u
         }
         Some((b'j', id)) => drop(cluster.join_tokens.insert(text(id)?, read_json(value)?)),
         Some((b't', id)) => drop(cluster.admin_tokens.insert(text(id)?, read_json(value)?)),
+        Some((b'u', id)) => cluster.logins.insert(text(id)?, read_json(value)?),
         _ => return Err(bad("a part of the cluster that this version does not know")),
     }
     Ok(())

@@ -8,7 +8,7 @@ use prost::Message;
 
 use super::{
     APPLIED, CLUSTER, HISTORY, OBJECT, OUTCOME, PART, PART_BYTES, PURGE, State, USAGE,
-    cluster::{cluster_parts, insert_cluster_part, secrets},
+    cluster::{cluster_parts, insert_cluster_part, login_part, secrets},
     json, key, kind_from_byte, object_key, part_key, read_json,
 };
 use crate::{
@@ -142,7 +142,9 @@ impl State {
         &self,
         mut each: impl FnMut(u8, &[u8], &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        for (part, value) in cluster_parts(&self.cluster) {
+        let mut parts = cluster_parts(&self.cluster);
+        parts.extend(self.cluster.logins.iter().map(|(id, login)| (login_part(id), json(login))));
+        for (part, value) in parts {
             each(CLUSTER, &part, &value)?;
         }
         for kind in Kind::ALL {

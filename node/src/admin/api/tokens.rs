@@ -77,7 +77,7 @@ async fn delete_join(node: Arc<Node>, call: Call<DeleteJoinToken>) -> Answer<()>
 
 async fn list_admin(node: Arc<Node>, _: Call<ListAdminTokens>) -> Answer<Items<TokenInfo>> {
     let cluster = node.member()?.consensus.cluster().borrow().clone();
-    let tokens = cluster.admin_tokens.iter().map(|(id, token)| TokenInfo {
+    let tokens = cluster.all_admin_tokens().map(|(id, token)| TokenInfo {
         id: id.clone(),
         role: Some(token.role),
         label: token.label.clone(),

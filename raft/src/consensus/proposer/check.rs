@@ -145,7 +145,9 @@ impl ProjectedState<'_> {
     /// removed. That node may have missed the deletion or its own removal.
     fn check_sender(&self, job: &Job) -> Result<(), Error> {
         let is_deleted = |id: &str| {
-            !self.cluster.admin_tokens.contains_key(id)
+            // An earlier job of the batch may have changed the `sso` of a login.
+            let is_login = self.cluster.logins.get(id).is_some_and(|login| self.config.upholds(login));
+            !(is_login || self.cluster.admin_tokens.contains_key(id))
                 || self.deleted_tokens.iter().any(|deleted| deleted == id)
         };
         if job.proposal.token_id().is_some_and(is_deleted) {

@@ -1,0 +1,136 @@
+//! The admin tokens that logins have created (ADR 0144).
+
+use std::sync::Arc;
+
+use imbl::{OrdMap, ordmap::DiffItem};
+use serde::{Deserialize, Serialize};
+
+use super::AdminToken;
+use crate::{Name, Revision};
+
+/// The maximum number of tokens from logins.
+const LOGINS_MAX: usize = 10_000;
+/// The maximum number of such tokens with the same label.
+const PER_LABEL_MAX: usize = 100;
+
+/// An admin token from a login.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Login {
+    /// The token.
+    pub token: AdminToken,
+    /// The `sso` that has granted the token.
+    pub sso: Name,
+    /// The revision that had last changed this `sso`.
+    pub sso_changed: Revision,
+    /// Later logins have higher numbers. [`Logins::add`] sets it.
+    pub number: u64,
+}
+
+/// The tokens from logins, by id. A clone is cheap, and so is its comparison with the original.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Logins(OrdMap<String, Arc<Login>>);
+
+impl Logins {
+    /// Returns the login whose token has this id.
+    pub fn get(&self, id: &str) -> Option<&Login> {
+        self.0.get(id).map(|login| &**login)
+    }
+
+    /// Returns the id as it is stored, and the token.
+    pub(super) fn token(&self, id: &str) -> Option<(&String, &AdminToken)> {
+        self.0.get_key_value(id).map(|(id, login)| (id, &login.token))
+    }
+
+    /// Returns all logins, ordered by id.
+    pub fn iter(&self) -> impl Iterator<Item = (&String, &Login)> {
+        self.0.iter().map(|(id, login)| (id, &**login))
+    }
+
+    /// Inserts a login as it was stored.
+    pub fn insert(&mut self, id: String, login: Login) {
+        self.0.insert(id, Arc::new(login));
+    }
+
+    /// Deletes a login. Returns true if it existed.
+    pub(super) fn remove(&mut self, id: &str) -> bool {
+        self.0.remove(id).is_some()
+    }
+
+    /// Deletes the logins for which `keep` is false.
+    pub fn retain(&mut self, keep: impl Fn(&Login) -> bool) {
+        let ended: Vec<String> =
+            self.iter().filter(|(_, login)| !keep(login)).map(|(id, _)| id.clone()).collect();
+        for id in ended {
+            self.remove(&id);
+        }
+    }
+
+    /// Adds a new login, and deletes those that have expired at `at_ms`. At a limit, the oldest token
+    /// with the same label is deleted, or else the oldest of all. So one who logs in again and again
+    /// loses only their own tokens.
+    pub fn add(&mut self, id: &str, login: &Login, at_ms: u64) {
+        self.retain(|old| old.token.expires_at_ms.is_none_or(|end| at_ms < end));
+        let own = || self.iter().filter(|(_, old)| old.token.label == login.token.label);
+        if self.0.len() >= LOGINS_MAX || own().count() >= PER_LABEL_MAX {
+            let oldest = own().min_by_key(|(_, old)| old.number);
+            let oldest = oldest.or_else(|| self.iter().min_by_key(|(_, old)| old.number));
+            if let Some(oldest) = oldest.map(|(id, _)| id.clone()) {
+                self.remove(&oldest);
+            }
+        }
+        let number = self.iter().map(|(_, old)| old.number.saturating_add(1)).max().unwrap_or(0);
+        self.insert(id.to_owned(), Login { number, ..login.clone() });
+    }
+
+    /// Returns the ids whose logins differ in `newer`, each with its login there.
+    pub fn changes<'l>(&'l self, newer: &'l Self) -> impl Iterator<Item = (&'l String, Option<&'l Login>)> {
+        self.0.diff(&newer.0).map(|item| match item {
+            DiffItem::Add(id, login) | DiffItem::Update { new: (id, login), .. } => (id, Some(&**login)),
+            DiffItem::Remove(id, _) => (id, None),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::Role;
+
+    fn login(label: &str, number: u64) -> Login {
+        let (digest, label) = (String::new(), label.to_owned());
+        let token = AdminToken { digest, role: Role::Viewer, label, expires_at_ms: Some(1_000) };
+        Login { token, sso: Name::new("corp").unwrap(), sso_changed: Revision(1), number }
+    }
+
+    fn deleted(before: &Logins, after: &Logins) -> Vec<String> {
+        before.changes(after).filter(|(_, login)| login.is_none()).map(|(id, _)| id.clone()).collect()
+    }
+
+    #[test]
+    fn a_label_keeps_its_newest_tokens_until_they_expire() {
+        let mut logins = Logins::default();
+        logins.add("ana", &login("ana", 0), 0);
+        // The order of the ids is not that of the logins.
+        for id in (0..=PER_LABEL_MAX).rev() {
+            logins.add(&format!("{id:03}"), &login("eve", 0), 999);
+        }
+        assert_eq!(logins.iter().count(), PER_LABEL_MAX + 1);
+        assert!(logins.get("ana").is_some() && logins.get("100").is_none());
+        logins.add("late", &login("eve", 0), 1_000);
+        assert_eq!(logins.iter().count(), 1);
+    }
+
+    #[test]
+    fn in_a_full_list_repeated_logins_drop_only_one_token_of_others() {
+        let mut full = Logins::default();
+        for number in 0..LOGINS_MAX as u64 {
+            full.insert(format!("old{number}"), login(&number.to_string(), number));
+        }
+        let mut logins = full.clone();
+        for id in 0..5 {
+            logins.add(&format!("new{id}"), &login("eve", 0), 0);
+        }
+        assert_eq!(deleted(&full, &logins), ["old0"]);
+        assert!(logins.get("new4").is_some() && logins.iter().count() == LOGINS_MAX);
+    }
+}
