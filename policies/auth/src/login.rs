@@ -25,11 +25,10 @@ mod start;
 mod tests;
 mod tokens;
 
-use std::{net::IpAddr, sync::Arc};
+use std::sync::Arc;
 
 use base::log_limit::LogLimit;
 use compact_str::CompactString;
-use expression::Value;
 use http::{HeaderValue, Response, header};
 use model::{
     Code, Config, Name,
@@ -55,16 +54,15 @@ use self::{
     session::{Rules, Session},
     site::Site,
     spec::Spec,
+    tokens::RelyingParty,
 };
 use crate::{
     identity::{self, Identity, WithShared, random_id},
-    provider::{Endpoints, Provider, Providers, Refresh, client::Credentials, logouts, refresh_owner},
+    provider::{Endpoints, Provider, Providers, client::Credentials, logouts, refresh_owner},
     reasons, routes,
-    token::{Claims, Expected, Token, verify::Problem},
+    token::Expected,
 };
 
-/// The maximum number of times a token is rechecked after key set changes.
-const CHECKS_MAX: usize = 4;
 const NO_SESSION: HeaderValue = HeaderValue::from_static("Cookie");
 
 #[derive(Debug)]
@@ -356,37 +354,17 @@ impl Login {
         }))
     }
 
-    /// Verifies a token from the provider, waiting for new keys if necessary. `is_type` checks the
-    /// token's type, and `check` checks its claims.
-    async fn verify(
-        &self,
-        token: &str,
-        client: Option<IpAddr>,
-        is_type: fn(&str) -> bool,
-        check: impl Fn(&Claims) -> Result<(), Reason>,
-    ) -> Result<Value, Reason> {
-        for _ in 0..CHECKS_MAX {
-            let keys = self.provider.keys();
-            let (seen, reason) = match Token::read_type(token, is_type)
-                .map_err(Problem::from)
-                .and_then(|token| token.verify(keys.as_deref(), &check))
-            {
-                Ok((claims, ())) => return Ok(claims),
-                Err(Problem::Refused(reason)) => return Err(reason),
-                Err(Problem::UnknownKey(seen)) => (seen, reasons::TOKEN_KEY_UNKNOWN),
-                Err(Problem::WrongSignature(seen)) => (Some(seen), reasons::TOKEN_SIGNATURE),
-            };
-            let has_new_keys = match self.provider.refresh(seen, client, &self.providers.waiting) {
-                Refresh::Changed => true,
-                Refresh::Wait(fetched) => fetched.await,
-                Refresh::TooSoon => return Err(reason),
-                Refresh::Unavailable => false,
-            };
-            if !has_new_keys {
-                break;
-            }
+    /// Returns the parts that check the provider's tokens.
+    fn party(&self) -> RelyingParty<'_> {
+        RelyingParty {
+            name: self.identity.name(),
+            provider: &self.provider,
+            providers: &self.providers,
+            expected: &self.expected,
+            scopes: &self.scopes,
+            refreshes: Some(&self.refreshes),
+            warnings: &self.warnings.grant,
         }
-        Err(Reason::KeysUnavailable)
     }
 }
 

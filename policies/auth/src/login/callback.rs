@@ -2,18 +2,19 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use base::{clock, percent};
+use base::clock;
 use http::Method;
 use policy::{Exchange, Refusal, Verdict, message::matcher::parameter};
 
 use super::{
-    Login, page, random_id, redirect, seal::LoginSecrets, session::Session, site::Site, start::State,
-    tokens::GrantProblem,
+    Login, page, random_id, redirect,
+    seal::LoginSecrets,
+    session::Session,
+    site::Site,
+    start::State,
+    tokens::{AuthorizationCode, GrantProblem},
 };
-use crate::{
-    provider::{ProviderRequest, ProviderResponse},
-    reasons,
-};
+use crate::{provider::ProviderResponse, reasons};
 
 /// The provider error codes that are safe to display (RFC 6749, section 4.1.2.1; OpenID Connect
 /// Core, section 3.1.2.6). Any other text could come from a forged link.
@@ -77,16 +78,9 @@ impl Login {
             else {
                 return Err(page::unavailable());
             };
-            let form = format!(
-                "grant_type=authorization_code&code={}&redirect_uri={}&code_verifier={}",
-                percent::encode_component(code),
-                percent::encode_component(&login.callback_url(&site)),
-                proofs.verifier,
-            );
-            let client = exchange.client.single();
-            let request = login.provider.request(url, &login.credentials, form);
-            // An authorization code is single-use, so the request must not be retried.
-            let sending = login.providers.send(ProviderRequest { is_repeatable: false, ..request }, client);
+            let (client, redirect_uri) = (exchange.client.single(), login.callback_url(&site));
+            let code = AuthorizationCode { code, redirect_uri: &redirect_uri, verifier: &proofs.verifier };
+            let sending = login.party().send_code(url, &login.credentials, &code, client);
             let login = login.clone();
             Ok(Verdict::wait(async move {
                 let begun = login.begin_session(sending.await, &proofs, client).await;
@@ -102,9 +96,9 @@ impl Login {
         proofs: &LoginSecrets,
         client: Option<IpAddr>,
     ) -> Result<Session, GrantProblem> {
-        let grant = self.read_tokens(response.as_ref().ok(), Some(&proofs.nonce), client).await?;
+        let grant = self.party().read_tokens(response.as_ref().ok(), Some(&proofs.nonce), client).await?;
         let session = Session::new(random_id(), grant, &self.rules, clock::unix_s());
-        session.ok_or_else(|| self.invalid(reasons::TOKEN_MALFORMED))
+        session.ok_or_else(|| self.party().invalid(reasons::TOKEN_MALFORMED))
     }
 
     /// Sets the session cookies, and redirects the user back to the original page.

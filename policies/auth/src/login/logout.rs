@@ -99,7 +99,7 @@ impl Login {
         let (login, client, now_s) = (self.clone(), exchange.client.single(), exchange.now_s());
         Ok(Verdict::wait(async move {
             let check = |claims: &Claims| login.check_logout_claims(claims, now_s).map(drop);
-            let checked = login.verify(&token, client, is_logout_token, check).await;
+            let checked = login.party().verify(&token, client, is_logout_token, check).await;
             let ended = checked.and_then(|claims| login.check_logout_claims(&Claims(claims), now_s));
             let stored = match ended {
                 Ok((tokens, issued_s)) => {

@@ -88,7 +88,7 @@ impl Login {
         let login = self.clone();
         Ok(Verdict::wait(async move {
             let response = answer.await;
-            let grant = login.read_tokens(response.as_deref(), None, client).await;
+            let grant = login.party().read_tokens(response.as_deref(), None, client).await;
             move |exchange: &mut Exchange<'_>| match grant {
                 Ok(grant) => login.admit_refreshed(exchange, open, grant),
                 // The provider has ended the session, for example because the person was blocked.

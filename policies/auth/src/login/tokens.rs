@@ -2,17 +2,24 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use base::clock;
+use base::{clock, log_limit::LogLimit, percent};
 use bytes::Bytes;
 use expression::Value;
-use futures::FutureExt;
+use futures::{FutureExt, future::BoxFuture};
 use http::{HeaderValue, Response, StatusCode};
+use model::Name;
 use policy::Reason;
 use serde::Deserialize;
 
-use super::{Login, session::Grant};
-use crate::{reasons, token::Claims};
+use super::{refresh::Refreshes, session::Grant};
+use crate::{
+    provider::{Provider, ProviderRequest, ProviderResponse, Providers, Refresh, client::Credentials},
+    reasons,
+    token::{Claims, Expected, Token, verify::Problem},
+};
 
+/// The maximum number of times a token is rechecked after key set changes.
+const CHECKS_MAX: usize = 4;
 /// Token endpoint errors that are not specific to one session (RFC 6749, section 5.2).
 const GENERAL_ERRORS: [&str; 5] = [
     "invalid_client",
@@ -39,7 +46,80 @@ struct GrantError {
     error: String,
 }
 
-impl Login {
+/// A client of a provider (OpenID Connect Core, section 1.2): a policy `login`, or an `sso`.
+pub(super) struct RelyingParty<'a> {
+    /// The name of the policy or the `sso`, for the log.
+    pub(super) name: &'a Name,
+    pub(super) provider: &'a Provider,
+    pub(super) providers: &'a Providers,
+    pub(super) expected: &'a Expected,
+    /// The scopes, separated by spaces.
+    pub(super) scopes: &'a str,
+    /// `None` if tokens are never refreshed.
+    pub(super) refreshes: Option<&'a Refreshes>,
+    pub(super) warnings: &'a LogLimit,
+}
+
+/// An authorization code, with the values that the provider compares (RFC 7636, section 4.5).
+pub(super) struct AuthorizationCode<'a> {
+    pub(super) code: &'a str,
+    pub(super) redirect_uri: &'a str,
+    pub(super) verifier: &'a str,
+}
+
+impl RelyingParty<'_> {
+    /// Sends a code to the token endpoint at `url` (RFC 6749, section 4.1.3).
+    pub(super) fn send_code(
+        &self,
+        url: Box<str>,
+        credentials: &Credentials,
+        code: &AuthorizationCode<'_>,
+        client: Option<IpAddr>,
+    ) -> BoxFuture<'static, ProviderResponse> {
+        let form = format!(
+            "grant_type=authorization_code&code={}&redirect_uri={}&code_verifier={}",
+            percent::encode_component(code.code),
+            percent::encode_component(code.redirect_uri),
+            percent::encode_component(code.verifier),
+        );
+        let request = self.provider.request(url, credentials, form);
+        // An authorization code is single-use, so the request must not be retried.
+        self.providers.send(ProviderRequest { is_repeatable: false, ..request }, client).boxed()
+    }
+
+    /// Verifies a token from the provider, waiting for new keys if necessary. `is_type` checks the
+    /// token's type, and `check` checks its claims.
+    pub(super) async fn verify(
+        &self,
+        token: &str,
+        client: Option<IpAddr>,
+        is_type: fn(&str) -> bool,
+        check: impl Fn(&Claims) -> Result<(), Reason>,
+    ) -> Result<Value, Reason> {
+        for _ in 0..CHECKS_MAX {
+            let keys = self.provider.keys();
+            let (seen, reason) = match Token::read_type(token, is_type)
+                .map_err(Problem::from)
+                .and_then(|token| token.verify(keys.as_deref(), &check))
+            {
+                Ok((claims, ())) => return Ok(claims),
+                Err(Problem::Refused(reason)) => return Err(reason),
+                Err(Problem::UnknownKey(seen)) => (seen, reasons::TOKEN_KEY_UNKNOWN),
+                Err(Problem::WrongSignature(seen)) => (Some(seen), reasons::TOKEN_SIGNATURE),
+            };
+            let has_new_keys = match self.provider.refresh(seen, client, &self.providers.waiting) {
+                Refresh::Changed => true,
+                Refresh::Wait(fetched) => fetched.await,
+                Refresh::TooSoon => return Err(reason),
+                Refresh::Unavailable => false,
+            };
+            if !has_new_keys {
+                break;
+            }
+        }
+        Err(Reason::KeysUnavailable)
+    }
+
     /// Reads the tokens that a provider grants for a code or a refresh token, and checks the ID token. After
     /// a refresh, the ID token has no nonce, and can be missing.
     pub(super) async fn read_tokens(
@@ -81,8 +161,8 @@ impl Login {
         if error == "invalid_grant" || (is_refused && !GENERAL_ERRORS.contains(&&*error)) {
             return Err(GrantProblem::Ended);
         }
-        let (policy, status) = (self.identity.name(), response.status().as_u16());
-        if self.warnings.grant.admit() {
+        let (policy, status) = (self.name, response.status().as_u16());
+        if self.warnings.admit() {
             tracing::warn!(%policy, status, error, "the identity provider grants no tokens; check the client and its secret");
         }
         Err(if response.status().is_server_error() {
@@ -101,7 +181,7 @@ impl Login {
     ) -> Result<Value, GrantProblem> {
         let is_type = |of: &str| of.eq_ignore_ascii_case("jwt");
         let check = |claims: &Claims| {
-            claims.check(&self.expected, clock::unix_s())?;
+            claims.check(self.expected, clock::unix_s())?;
             let found = claims.0.member("nonce");
             let is_ours = |nonce: &str| found.is_some_and(|found| found.as_text().as_deref() == Some(nonce));
             if nonce.is_none_or(is_ours) { Ok(()) } else { Err(reasons::TOKEN_BINDING) }
@@ -113,8 +193,10 @@ impl Login {
     }
 
     pub(super) fn invalid(&self, reason: Reason) -> GrantProblem {
-        let (policy, reason) = (self.identity.name(), reason.as_str());
-        tracing::warn!(%policy, reason, "the ID token of the identity provider can't be used");
+        let (policy, reason) = (self.name, reason.as_str());
+        if self.warnings.admit() {
+            tracing::warn!(%policy, reason, "the ID token of the identity provider can't be used");
+        }
         GrantProblem::Invalid
     }
 
@@ -148,13 +230,16 @@ impl Login {
             self.providers.send(request, client).map(|response| response.ok().map(Arc::new))
         };
         // All requests with the old cookies get the same new token.
-        let response = if is_refresh { self.refreshes.ask_once(token, ask).await } else { ask().await }?;
+        let response = match self.refreshes.filter(|_| is_refresh) {
+            Some(refreshes) => refreshes.ask_once(token, ask).await?,
+            None => ask().await?,
+        };
         let more =
             Value::from_json(response.body().clone()).ok().filter(|_| response.status() == StatusCode::OK);
         // The subjects must match, or the claims could belong to another user (section 5.3.2).
         let subject = |claims: &Value| Some(claims.member("sub")?.to_text()?.into_owned());
         if more.as_ref().and_then(subject).is_none_or(|one| Some(one) != subject(claims)) {
-            let (policy, status) = (self.identity.name(), response.status().as_u16());
+            let (policy, status) = (self.name, response.status().as_u16());
             tracing::warn!(%policy, status, "the identity provider does not return the user's claims");
             return None;
         }
