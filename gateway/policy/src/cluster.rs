@@ -4,6 +4,7 @@
 //! channel, and must wait with a timeout.
 
 pub mod questions;
+pub mod sso;
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,7 +15,10 @@ use model::{
     api::{ExplainRequest, Explanation},
 };
 
-use self::questions::{Answers, BoxError, Question, Responders};
+use self::{
+    questions::{Answers, BoxError, Question, Responders},
+    sso::SingleSignOn,
+};
 
 /// The default timeout for a node to answer a question.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -95,4 +99,6 @@ pub struct ControlPlane {
     pub tasks: Vec<BoxFuture<'static, ()>>,
     /// A purge counts as applied on this node after all these functions have returned.
     pub purge_listeners: Vec<PurgeListener>,
+    /// Checks the logins of admins. Set by a type that talks to identity providers.
+    pub sso: Option<Arc<dyn SingleSignOn>>,
 }

@@ -27,9 +27,9 @@ use self::claims::ConsumerClaim;
 pub(super) use self::{
     allow::Allow,
     binding::Binding,
-    claims::ClaimedIdentity,
+    claims::{ClaimFacts, ClaimedIdentity},
     explain::explain_consumer,
-    fields::{OwnFields, WithShared},
+    fields::{OwnFields, WithShared, claims_scope},
 };
 use crate::{credential_source, csrf, reasons};
 

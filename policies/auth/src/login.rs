@@ -8,6 +8,7 @@
 //!         ──► page, with the session
 //! ```
 
+mod admins;
 mod callback;
 mod cookies;
 pub(crate) mod fuzzing;
@@ -31,7 +32,7 @@ use base::log_limit::LogLimit;
 use compact_str::CompactString;
 use http::{HeaderValue, Response, header};
 use model::{
-    Code, Config, Name,
+    Code, Config, Kind, Name,
     policy::{CredentialUse, Reference},
     rotating_key::KeyAlgorithm,
 };
@@ -47,6 +48,7 @@ use policy::{
 use prometheus::proto::MetricType;
 
 use self::{
+    admins::AdminLogins,
     cookies::Cookies,
     metrics::{LOGINS, LoginCounts},
     refresh::Refreshes,
@@ -141,6 +143,12 @@ impl PolicyType for LoginPolicy {
         CredentialUse { issuer: Some(spec.issuer.clone()), rotating_keys, ..CredentialUse::default() }
     }
 
+    fn check_object(kind: Kind, name: &Name, config: &Config, violations: &mut Violations) {
+        if let Some(sso) = config.sso.get(name).filter(|_| kind == Kind::Sso) {
+            admins::check(name, &sso.spec, violations);
+        }
+    }
+
     fn start(node: &mut StartContext<'_>) -> Result<(), Error> {
         let policies = node.policies.clone();
         node.registry.add(MetricType::COUNTER, LOGINS, &["policy", "outcome"], move || {
@@ -155,6 +163,7 @@ impl PolicyType for LoginPolicy {
             .tasks
             .push(Box::pin(logouts::store_until_shutdown(cluster.clone(), providers.receive_logouts())));
         refresh_owner::connect(&providers, cluster.clone(), control);
+        control.sso = Some(Arc::new(AdminLogins::new(providers)));
     }
 
     fn routes(name: &Name, _: &Self::Spec, _: &Config) -> Vec<PolicyRoute> {

@@ -39,7 +39,7 @@ pub(super) enum ConsumerClaim {
 }
 
 /// Exposes the claims to expressions.
-pub(super) struct ClaimFacts<'c>(pub(super) &'c Value);
+pub(crate) struct ClaimFacts<'c>(pub(crate) &'c Value);
 
 impl Facts for ClaimFacts<'_> {
     fn value(&self, _: &expression::Name) -> Option<Value> {

@@ -91,7 +91,7 @@ impl<T: OwnFields> PolicySpec for WithShared<T> {
 }
 
 /// Returns the variables that the expressions can use.
-fn scope() -> Scope {
+pub(crate) fn claims_scope() -> Scope {
     Scope::new().value("claims")
 }
 
@@ -121,7 +121,7 @@ impl SharedFields {
 }
 
 fn program(text: Option<String>, path: &str, violations: &mut Violations) -> Option<Program> {
-    let compiled = Program::compile(&text?, &scope());
+    let compiled = Program::compile(&text?, &claims_scope());
     compiled.map_err(|problems| violations.add_problems(path, &problems)).ok()
 }
 
@@ -133,7 +133,7 @@ fn templates(
     let mut templates = Vec::with_capacity(headers.len());
     for (name, text) in headers {
         let path = format!("{path}.{name}");
-        let template = Template::compile(text, &scope());
+        let template = Template::compile(text, &claims_scope());
         let template = template.map_err(|problems| violations.add_problems(&path, &problems));
         templates.extend(changes::header_name(name, path, violations).zip(template.ok()));
     }

@@ -53,7 +53,7 @@ pub(crate) struct Spec {
     /// What the gateway may learn and do at the provider. `openid` is necessary. With
     /// `offline_access`, the gateway refreshes the tokens regularly, and so notices if the provider
     /// has blocked a person.
-    #[serde(default = "scopes_default")]
+    #[serde(default = "model::sso::default_scopes")]
     #[schemars(length(min = 1, max = 64), extend("x-text" = "plain"))]
     scopes: Vec<String>,
     /// Further parameters for the login page of the provider, such as `audience` or `prompt`.
@@ -113,8 +113,12 @@ enum Forward {
     AccessToken,
 }
 
-fn scopes_default() -> Vec<String> {
-    vec!["openid".to_owned(), "email".to_owned()]
+/// Checks the scopes of a login (RFC 6749, section 3.3).
+pub(super) fn check_scopes(scopes: &[String], path: &str, violations: &mut Violations) {
+    let is_scope = |scope: &String| !scope.is_empty() && scope.bytes().all(|byte| byte.is_ascii_graphic());
+    if !scopes.iter().any(|scope| scope == "openid") || !scopes.iter().all(is_scope) {
+        violations.add(path, "needs openid, and no scope may have spaces".to_owned());
+    }
 }
 
 /// Checks that browsers accept cookies for a domain (RFC 6265, section 5.3). Only the usual forms of
@@ -149,13 +153,7 @@ impl Spec {
         if let Err(problem) = resolve_url(&self.issuer, &self.issuer, self.internal_url.as_deref()) {
             violations.add("issuer", format!("{:?} {problem}", self.issuer));
         }
-        // RFC 6749, section 3.3.
-        let is_scope =
-            |scope: &String| !scope.is_empty() && scope.bytes().all(|byte| byte.is_ascii_graphic());
-        if !self.scopes.iter().any(|scope| scope == "openid") || !self.scopes.iter().all(is_scope) {
-            let message = "needs openid, and no scope may have spaces";
-            violations.add("scopes", message.to_owned());
-        }
+        check_scopes(&self.scopes, "scopes", violations);
         if let Some(domain) = &self.session.domain
             && let Err(problem) = check_domain(domain)
         {

@@ -84,6 +84,12 @@ impl Credentials {
         }
     }
 
+    /// Creates the credentials of a client without a secret. It only names itself (section 4.1.3).
+    pub(crate) fn public(id: &str) -> Self {
+        let fields = format!("&client_id={}", percent::encode_component(id));
+        Self { authorization: String::new(), fields, method: Some(ClientMethod::ClientSecretPost) }
+    }
+
     /// Adds the credentials to the form of a request, or returns them as an `Authorization` header. A
     /// request must not have both.
     pub(super) fn add_to(&self, form: &mut String, endpoints: Option<&Endpoints>) -> Option<HeaderValue> {

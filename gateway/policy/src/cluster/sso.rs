@@ -1,0 +1,64 @@
+//! Single sign-on for admins. A type that talks to identity providers checks the proofs, and the
+//! node creates the tokens (ADR 0144).
+
+use std::net::IpAddr;
+
+use futures::future::BoxFuture;
+use model::{Code, Config, Name, Sso, cluster::Role};
+
+/// Checks logins against the `sso` objects of a config. `client` is the sender's address, for limits.
+pub trait SingleSignOn: Send + Sync {
+    /// Keeps the keys and endpoints of the providers in this config fresh, and forgets all others.
+    fn watch(&self, config: &Config);
+
+    /// Returns the login page of a provider, or `None` if its discovery fails.
+    fn authorization_url<'a>(&'a self, sso: &'a Sso, client: Option<IpAddr>)
+    -> BoxFuture<'a, Option<String>>;
+
+    /// Checks a proof, and evaluates the grants.
+    ///
+    /// # Errors
+    /// [`Code::Unauthenticated`] if the proof is refused, and [`Code::Unavailable`] if the provider
+    /// fails. The text is for unauthenticated clients and the audit log, so it repeats no input.
+    fn verify<'a>(
+        &'a self,
+        config: &'a Config,
+        proof: &'a Proof,
+        client: Option<IpAddr>,
+    ) -> BoxFuture<'a, Result<Verified, (Code, String)>>;
+}
+
+/// What a client shows to log in.
+pub enum Proof {
+    /// The JWT of a pipeline.
+    Jwt {
+        /// The name of the `sso`. Without it, `iss` and `aud` select one.
+        sso: Option<Name>,
+        /// The JWT.
+        jwt: String,
+    },
+    /// The authorization code of a person.
+    Code {
+        /// The name of the `sso`.
+        sso: Name,
+        /// The code.
+        code: String,
+        /// The PKCE verifier.
+        verifier: String,
+        /// The nonce that the ID token must have.
+        nonce: String,
+        /// The `redirect_uri` of the authorization request.
+        redirect_uri: String,
+    },
+}
+
+/// A person or pipeline for which a provider has vouched.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Verified {
+    /// The name of the `sso`.
+    pub sso: Name,
+    /// The claim `email`, or else `sub`. It can have any length and any characters.
+    pub who: String,
+    /// The highest role of the true grants.
+    pub role: Option<Role>,
+}

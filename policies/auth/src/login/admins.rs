@@ -1,0 +1,293 @@
+//! Logins of admins: checks `sso` objects, and the proofs of people and pipelines (ADR 0144).
+
+use std::{net::IpAddr, sync::Arc, time::Duration};
+
+use base::{clock, log_limit::LogLimit};
+use expression::{COST_ON_WORKER, Program, Value};
+use futures::{FutureExt, future::BoxFuture};
+use model::{Code, Config, Name, Sso, cluster::Role, sso::SsoGrant};
+use parking_lot::Mutex;
+use policy::{
+    Reason, Violations,
+    cluster::sso::{Proof, SingleSignOn, Verified},
+    support::read_trusted,
+};
+
+use super::{
+    session::Grant,
+    spec::check_scopes,
+    tokens::{AuthorizationCode, GrantProblem, RelyingParty},
+};
+use crate::{
+    identity::{ClaimFacts, claims_scope},
+    provider::{Endpoints, KeySource, Provider, Providers, client::Credentials},
+    token::{Claims, Expected, Token, is_access_token, is_refresh_or_event},
+};
+
+/// How long the list of providers waits for a discovery. One that hangs must not hide the others.
+const DISCOVERY_WAIT: Duration = Duration::from_secs(2);
+
+/// The code and the text of a failed login.
+type Failure = (Code, String);
+
+/// Checks the logins of admins.
+pub(super) struct AdminLogins {
+    providers: Arc<Providers>,
+    /// The providers of the config. Their keys are refreshed while they are referenced.
+    watched: Mutex<Vec<Arc<Provider>>>,
+    warnings: LogLimit,
+}
+
+/// Checks what the schema of an `sso` can't express.
+pub(super) fn check(name: &Name, sso: &Sso, violations: &mut Violations) {
+    let path = |field: &str| format!("sso.{name}.{field}");
+    if source(sso).resolve(&sso.issuer).is_err() || sso.issuer.contains(['?', '#']) {
+        let message = "must be a URL that begins with https:// and has no query, exactly as `iss` in the \
+                       provider's tokens. Only loopback addresses may use http://";
+        violations.add(path("issuer"), message.to_owned());
+    }
+    if sso.client.is_none() && sso.audience.is_empty() {
+        let message = "is missing: set client for people, or audience for pipelines";
+        violations.add(path("client"), message.to_owned());
+    }
+    if sso.audience.iter().any(String::is_empty) {
+        violations.add(path("audience"), "has an empty value: write `aud` of the tokens".to_owned());
+    }
+    if let Some(Err(error)) = sso.tls.as_ref().and_then(|tls| tls.ca.as_deref()).map(read_trusted) {
+        violations.add(path("tls.ca"), error);
+    }
+    check_scopes(&sso.scopes, &path("scopes"), violations);
+    for (index, grant) in sso.grants.iter().enumerate() {
+        if let Err(problems) = Program::compile(&grant.when, &claims_scope()) {
+            violations.add_problems(&path(&format!("grants[{index}].when")), &problems);
+        }
+    }
+}
+
+fn source(sso: &Sso) -> KeySource {
+    let ca = sso.tls.as_ref().and_then(|tls| tls.ca.as_deref()).map(Box::from);
+    KeySource { ca, ..KeySource::new(&sso.issuer) }
+}
+
+fn expected(sso: &Sso, audience: &[String]) -> Expected {
+    let audience = audience.iter().map(|one| Box::from(one.as_str())).collect();
+    Expected { issuer: sso.issuer.as_str().into(), audience, requires_audience: true }
+}
+
+fn refused(text: &str) -> Failure {
+    (Code::Unauthenticated, text.to_owned())
+}
+
+fn unavailable() -> Failure {
+    let text = "the identity provider does not answer: try again later, or use an admin token";
+    (Code::Unavailable, text.to_owned())
+}
+
+fn token_failure(reason: Reason) -> Failure {
+    match reason {
+        Reason::KeysUnavailable => unavailable(),
+        reason => refused(&format!("the JWT is not valid ({})", reason.as_str())),
+    }
+}
+
+fn grant_failure(problem: GrantProblem) -> Failure {
+    match problem {
+        GrantProblem::Ended => refused("the identity provider does not accept the code: log in again"),
+        GrantProblem::Invalid => {
+            refused("the answer of the identity provider is not valid. The log of the node has the reason")
+        }
+        GrantProblem::Unavailable => unavailable(),
+    }
+}
+
+/// Reads the claims of a token without verifying it.
+fn read_claims(token: &str) -> Result<Claims, Failure> {
+    Token::read(token).and_then(|mut token| token.claims()).map_err(token_failure)
+}
+
+/// Returns the `sso` whose issuer and audience a JWT claims to have. `name` limits the choice.
+fn select<'c>(config: &'c Config, name: Option<&Name>, jwt: &str) -> Result<(&'c Name, &'c Sso), Failure> {
+    let claims = read_claims(jwt)?;
+    let all = config.sso.iter().map(|(own, entry)| (own, &*entry.spec));
+    let mut fitting = all.filter(|(own, sso)| {
+        let expected = expected(sso, &sso.audience);
+        name.is_none_or(|name| name == *own) && claims.is_from(&expected) && claims.is_for(&expected)
+    });
+    match (fitting.next(), fitting.next()) {
+        (Some(only), None) => Ok(only),
+        (Some(_), Some(_)) => Err(refused("several sso objects accept this JWT: name one with --sso")),
+        (None, _) => Err(refused("no sso has the issuer (iss) and the audience (aud) of this JWT")),
+    }
+}
+
+/// Returns the claims of a verified ID token, and those from UserInfo that it lacks.
+fn all_claims(grant: &Grant) -> Result<Value, Failure> {
+    let Claims(claims) = read_claims(grant.id_token.as_deref().unwrap_or_default())?;
+    let others = grant.other_claims.clone().and_then(|json| Value::from_json(json).ok()?.members());
+    let others = others.into_iter().flatten().filter(|(name, _)| claims.member(name).is_none());
+    Ok(Value::object(claims.members().into_iter().flatten().chain(others)))
+}
+
+/// Returns the email address unless it is marked as unverified, or else the subject.
+fn who(claims: &Value) -> Option<String> {
+    let text =
+        |name: &str| Some(claims.member(name)?.to_text()?.into_owned()).filter(|text| !text.is_empty());
+    // Cognito sends the boolean as a string.
+    let is_unverified = text("email_verified").is_some_and(|text| text != "true");
+    text("email").filter(|_| !is_unverified).or_else(|| text("sub"))
+}
+
+/// Returns the highest role of the true grants. They are compiled here, so only for a valid proof.
+fn role(sso: &Sso, claims: &Value) -> Option<Role> {
+    let is_true = |grant: &&SsoGrant| {
+        Program::compile(&grant.when, &claims_scope())
+            .is_ok_and(|when| when.run_condition(&ClaimFacts(claims), COST_ON_WORKER).unwrap_or(false))
+    };
+    sso.grants.iter().filter(is_true).map(|grant| grant.role).max()
+}
+
+fn verified(name: &Name, sso: &Sso, claims: &Value) -> Result<Verified, Failure> {
+    let who = who(claims).ok_or_else(|| refused("the token has neither the claim email nor sub"))?;
+    Ok(Verified { sso: name.clone(), who, role: role(sso, claims) })
+}
+
+impl AdminLogins {
+    pub(super) fn new(providers: Arc<Providers>) -> Self {
+        Self { providers, watched: Mutex::default(), warnings: LogLimit::default() }
+    }
+
+    fn party<'a>(
+        &'a self,
+        name: &'a Name,
+        provider: &'a Provider,
+        expected: &'a Expected,
+    ) -> RelyingParty<'a> {
+        let (providers, warnings) = (&*self.providers, &self.warnings);
+        RelyingParty { name, provider, providers, expected, scopes: "", refreshes: None, warnings }
+    }
+
+    /// Returns the endpoints of a provider. Waits if they are not known yet.
+    async fn endpoints(&self, provider: &Provider, client: Option<IpAddr>) -> Option<Arc<Endpoints>> {
+        if provider.endpoints().is_none() {
+            provider.fetch_endpoints(client, &self.providers.waiting).await;
+        }
+        provider.endpoints()
+    }
+
+    async fn verify_jwt(
+        &self,
+        config: &Config,
+        name: Option<&Name>,
+        jwt: &str,
+        client: Option<IpAddr>,
+    ) -> Result<Verified, Failure> {
+        let (name, sso) = select(config, name, jwt)?;
+        let (provider, expected) = (self.providers.watch(source(sso)), expected(sso, &sso.audience));
+        let check = |claims: &Claims| match is_refresh_or_event(&claims.0) {
+            true => Err(crate::reasons::TOKEN_UNSUPPORTED),
+            false => claims.check(&expected, clock::unix_s()).map(drop),
+        };
+        let party = self.party(name, &provider, &expected);
+        let claims = party.verify(jwt, client, is_access_token, check).await.map_err(token_failure)?;
+        verified(name, sso, &claims)
+    }
+
+    async fn verify_code(
+        &self,
+        config: &Config,
+        name: &Name,
+        code: AuthorizationCode<'_>,
+        nonce: &str,
+        client: Option<IpAddr>,
+    ) -> Result<Verified, Failure> {
+        let unknown = || refused("there is no such sso for people: GET /v1/login lists them");
+        let sso = &*config.sso.get(name).ok_or_else(unknown)?.spec;
+        let own = sso.client.as_ref().ok_or_else(unknown)?;
+        let credentials = match own.secret.as_ref().and_then(|secret| config.secrets.get(secret)) {
+            Some(secret) => Credentials::new(&own.id, &secret.spec.value.0, None),
+            None => Credentials::public(&own.id),
+        };
+        let provider = self.providers.watch(source(sso));
+        let (expected, scopes) = (expected(sso, std::slice::from_ref(&own.id)), sso.scopes.join(" "));
+        let party = RelyingParty { scopes: &scopes, ..self.party(name, &provider, &expected) };
+        let endpoints = self.endpoints(&provider, client).await;
+        let url = endpoints.and_then(|all| all.token.clone()).ok_or_else(unavailable)?;
+        let response = party.send_code(url, &credentials, &code, client).await.ok();
+        let grant = party.read_tokens(response.as_ref(), Some(nonce), client).await.map_err(grant_failure)?;
+        verified(name, sso, &all_claims(&grant)?)
+    }
+}
+
+impl SingleSignOn for AdminLogins {
+    fn watch(&self, config: &Config) {
+        let providers = config.sso.values().map(|sso| self.providers.watch(source(&sso.spec))).collect();
+        *self.watched.lock() = providers;
+    }
+
+    fn authorization_url<'a>(
+        &'a self,
+        sso: &'a Sso,
+        client: Option<IpAddr>,
+    ) -> BoxFuture<'a, Option<String>> {
+        Box::pin(async move {
+            let provider = self.providers.watch(source(sso));
+            let endpoints = tokio::time::timeout(DISCOVERY_WAIT, self.endpoints(&provider, client)).await;
+            let url = endpoints.ok()??.authorization.clone()?;
+            // Clients open this URL, so it must not have a scheme such as `javascript:`.
+            provider.source.resolve(&url).is_ok().then(|| url.into_string())
+        })
+    }
+
+    fn verify<'a>(
+        &'a self,
+        config: &'a Config,
+        proof: &'a Proof,
+        client: Option<IpAddr>,
+    ) -> BoxFuture<'a, Result<Verified, Failure>> {
+        match proof {
+            Proof::Jwt { sso, jwt } => self.verify_jwt(config, sso.as_ref(), jwt, client).boxed(),
+            Proof::Code { sso, code, verifier, nonce, redirect_uri } => {
+                let code = AuthorizationCode { code, redirect_uri, verifier };
+                self.verify_code(config, sso, code, nonce, client).boxed()
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn claims(json: &serde_json::Value) -> Value {
+        Value::from_json(json.to_string()).unwrap()
+    }
+
+    #[test]
+    fn an_unverified_email_address_names_nobody() {
+        for (given, name) in [
+            (json!({"sub": "7", "email": "a@b"}), Some("a@b")),
+            (json!({"sub": "7", "email": "a@b", "email_verified": true}), Some("a@b")),
+            (json!({"sub": "7", "email": "a@b", "email_verified": false}), Some("7")),
+            (json!({"sub": "7", "email": "a@b", "email_verified": "false"}), Some("7")),
+            (json!({"sub": "7", "email": ""}), Some("7")),
+            (json!({"sub": ""}), None),
+        ] {
+            assert_eq!(who(&claims(&given)).as_deref(), name, "{given}");
+        }
+    }
+
+    #[test]
+    fn the_highest_true_grant_counts_and_a_failure_is_false() {
+        let grants = json!([
+            {"when": "claims.sub == 'ana'", "role": "viewer"},
+            {"when": "!('guests' in claims.groups)", "role": "admin"},
+            {"when": "claims.sub", "role": "operator"},
+        ]);
+        let sso: Sso = serde_json::from_value(json!({"issuer": "https://idp", "grants": grants})).unwrap();
+        assert_eq!(role(&sso, &claims(&json!({"sub": "ana", "groups": []}))), Some(Role::Admin));
+        assert_eq!(role(&sso, &claims(&json!({"sub": "ana"}))), Some(Role::Viewer));
+        assert_eq!(role(&sso, &claims(&json!({"sub": "eve"}))), None);
+    }
+}
