@@ -20,7 +20,7 @@ use std::{
     time::Duration,
 };
 
-use base::{clock, hex};
+use base::{budget::Permit, clock, hex};
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, header, request::Parts};
 use http_body_util::{BodyExt, Limited};
@@ -59,6 +59,8 @@ const HANDLER_THREADS_MAX: usize = 8;
 /// How much of an oversized body is read and discarded before the error response is sent.
 const DISCARDED_BYTES_MAX: usize = 64 << 20;
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long an unauthenticated client may take to send the body of a login.
+const LOGIN_BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum length of the method and path in the history, in characters. Object names are shorter.
 const ACTION_CHARS_MAX: usize = 300;
 
@@ -159,7 +161,7 @@ async fn route(
     let caller = check_access(node, &request, operation, origin, &action)?;
     action.role = Some(caller.role);
     action.token_id.clone_from(&caller.token_id);
-    // Public operations skip the query and the body, so unauthenticated clients cause no parsing.
+    // Public operations skip the query, and all but logins the body.
     let is_open = operation.role.is_none();
     // A body of unknown length is assumed to have the maximum size.
     let length = body.size_hint().upper().and_then(|length| usize::try_from(length).ok());
@@ -169,7 +171,12 @@ async fn route(
         Some(0) => None,
         length => Some(memory::for_body(length.unwrap_or(bytes_max).min(bytes_max)).await?),
     };
-    let body = if is_open { Bytes::new() } else { read_body(body, bytes_max, body_bytes).await? };
+    let _login = operation.is_login.then(|| admit_login(node, origin)).transpose()?;
+    let body = match is_open {
+        true if operation.is_login => read_login(body, bytes_max, body_bytes).await?,
+        true => Bytes::new(),
+        false => read_body(body, bytes_max, body_bytes).await?,
+    };
     let _allowance = allowance::ALLOWANCES.for_body(body.len());
     // The caller's token may have been deleted while the body was being received.
     if !is_open && length != Some(0) {
@@ -192,6 +199,22 @@ async fn route(
         *response.body_mut() = reply::full_body(Bytes::new());
     }
     Ok(response)
+}
+
+/// Counts a login as open. Logins have their own budget, so they can't delay callers with a token.
+fn admit_login(node: &Node, origin: &Origin) -> Result<Permit, Refusal> {
+    let client = match origin {
+        Origin::Socket => None,
+        Origin::Network { address, .. } => Some(*address),
+    };
+    let busy = || Refusal::from_code(Code::Exhausted, "too many logins are in progress: try again later");
+    node.logins.open.try_acquire(client, 1).ok_or_else(busy)
+}
+
+/// Like [`read_body`], but a slow client does not get more time.
+async fn read_login(body: Incoming, bytes_max: usize, received: &AtomicU64) -> Result<Bytes, Refusal> {
+    let read = tokio::time::timeout(LOGIN_BODY_TIMEOUT, read_body(body, bytes_max, received)).await;
+    read.map_err(|_| Refusal::invalid("the body of a login must arrive within 10 s"))?
 }
 
 /// Runs a future without holding a worker of the runtime. The work of a handler grows with the

@@ -1,6 +1,7 @@
 //! The state of a running node, as the admin API and the doctor see it.
 
 pub(crate) mod dns;
+pub(crate) mod logins;
 mod policy_cluster;
 pub(crate) mod questions;
 pub(crate) mod refusals;
@@ -26,7 +27,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use self::{dns::Dns, refusals::Refusals, served::Served};
+use self::{dns::Dns, logins::Logins, refusals::Refusals, served::Served};
 use crate::{
     auth_failures::AuthFailures,
     background::Tasks,
@@ -97,6 +98,7 @@ pub(crate) struct Node {
     pub(crate) descriptors: Descriptors,
     pub(crate) auth_failures: Arc<AuthFailures>,
     pub(crate) refusals: Refusals,
+    pub(crate) logins: Logins,
     pub(crate) traffic: Arc<Traffic>,
     pub(crate) backups: BackupStatus,
     pub(crate) served: Mutex<Served>,

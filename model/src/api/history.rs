@@ -195,7 +195,7 @@ pub struct RefusalReport {
 pub struct RefusedAttempt {
     /// When it arrived, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// `token_missing`, `token_invalid` or `role_too_low`.
+    /// `token_missing`, `token_invalid`, `role_too_low` or `login_refused`.
     pub reason: String,
     /// The label of the token, if a token with this id exists. The secret may be wrong.
     #[serde(default, skip_serializing_if = "String::is_empty")]

@@ -77,7 +77,8 @@ impl Schemas {
             "responses": self.describe_responses(operation),
             "security": if declaration.role.is_some() { json!([{"token": []}]) } else { json!([]) },
         });
-        if let Some(role) = declaration.role {
+        let path = declaration.path.replace("{kind}", kind.map_or("", Kind::plural));
+        if let Some(role) = declaration.role_at(&path) {
             described["x-phalanx-role"] = json!(role);
         }
         if declaration.is_socket_only {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value, json};
 
 use super::{Declaration, GuardChoice, Operation, Signature, operation::join};
-use crate::{Kind, NodeId, document, duration::OptionalText, schema};
+use crate::{Kind, NodeId, cluster::Role, document, duration::OptionalText, schema};
 
 /// The common parameters of an operation that reads the config.
 pub const CONFIG_READ: &[&str] = &["consistency", "timeout"];
@@ -128,6 +128,13 @@ impl Declaration {
             }
         }
         segments.next().is_none().then_some(values)
+    }
+
+    /// Returns the role that a request for this path needs. An `sso` grants roles, so all operations
+    /// on it need the highest one.
+    pub fn role_at(&self, path: &str) -> Option<Role> {
+        let is_sso = self.is_in_path("kind") && path.split('/').nth(2) == Some(Kind::Sso.plural());
+        if is_sso { Some(Role::Admin) } else { self.role }
     }
 
     /// True if this parameter is a placeholder in the path.

@@ -21,6 +21,7 @@ mod health;
 mod history;
 mod keys;
 mod limits;
+mod login;
 pub(super) mod metrics;
 mod objects;
 mod policy_stats;
@@ -77,6 +78,7 @@ pub(super) fn all_endpoints(catalog: &Catalog) -> &'static [Endpoint] {
         history::endpoints,
         keys::endpoints,
         limits::endpoints,
+        login::endpoints,
         metrics::endpoints,
         objects::endpoints,
         policy_stats::endpoints,

@@ -1,5 +1,6 @@
 //! Tests the admin API over the local socket of a real node.
 
+mod login;
 mod public_fields;
 
 use std::path::Path;
@@ -248,6 +249,8 @@ async fn a_node_is_formed_and_configured_over_its_socket() {
     {
         assert!(metrics.as_str().unwrap().contains(name), "{name}");
     }
+
+    Box::pin(login::only_valid_proofs_get_tokens(&data)).await;
 
     // The node stops cleanly after a signal.
     kill_process(getpid(), Signal::TERM).unwrap();

@@ -23,6 +23,8 @@ pub(crate) enum RefusalReason {
     TokenInvalid,
     /// The role of the token does not allow the request.
     RoleTooLow,
+    /// Single sign-on has given no token.
+    LoginRefused,
 }
 
 /// Counts refused attempts, and keeps the last ones.
@@ -70,8 +72,8 @@ impl Refusals {
     /// # Errors
     /// Fails if the registry already has a metric with this name.
     pub(crate) fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
-        let help = "Refused requests to the admin API: `token_missing`, `token_invalid` or \
-                    `role_too_low`. `gwctl audit --refused` lists the last ones.";
+        let help = "Refused requests to the admin API: `token_missing`, `token_invalid`, \
+                    `role_too_low` or `login_refused`. `gwctl audit --refused` lists the last ones.";
         let total = IntCounterVec::new(Opts::new("phalanx_admin_refusals_total", help), &["reason"])?;
         registry.register(Box::new(total.clone()))?;
         // Initialize the counters to 0, so that the first refusal shows as an increase.
@@ -91,7 +93,9 @@ impl Refusals {
             node_id: None,
             action,
         };
-        let kept = if owner.is_some() { &self.with_token } else { &self.without_token };
+        // Anybody with an account at a provider can cause a refused login with a label.
+        let has_token = owner.is_some() && reason != RefusalReason::LoginRefused;
+        let kept = if has_token { &self.with_token } else { &self.without_token };
         kept.lock().add(attempt);
     }
 

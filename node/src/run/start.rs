@@ -31,6 +31,7 @@ use crate::{
     node::{
         self, Node, Phase,
         dns::{self, Dns},
+        logins::{self, Logins},
         refusals::Refusals,
         served::Served,
     },
@@ -141,6 +142,7 @@ pub(super) async fn start(
             descriptors,
             auth_failures,
             refusals,
+            logins: Logins::default(),
             traffic,
             backups,
             served: Mutex::new(served),
@@ -159,6 +161,9 @@ pub(super) async fn start(
             tasks: Tasks::default(),
         });
         let control = node.catalog.connect(&policy_state, &(node.clone() as _));
+        if let Some(sso) = control.sso {
+            node.logins.sso.get_or_init(|| sso);
+        }
         let mut responders = control.responders;
         (policy_tasks, purge_listeners) = (control.tasks, control.purge_listeners);
         node::questions::add_responders(&mut responders, &node);
@@ -211,6 +216,7 @@ pub(super) async fn start(
     }
 
     tasks.spawn(restarted(node, dns::keep_stored));
+    tasks.spawn(restarted(node, logins::watch_providers));
     tasks.spawn(restarted(node, move |node| notify::keep_stored(notifier.clone(), node)));
     tasks.spawn(purges::follow(purge_listeners, known_purges, purge));
     policy_tasks.into_iter().for_each(|task| tasks.spawn(task));

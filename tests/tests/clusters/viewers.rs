@@ -92,7 +92,7 @@ fn requests(method: &str, path: &str, document: &Value, attack: &str) -> Vec<(St
         }
         ("POST", "/v1/explain/tcp") => vec![(path.to_owned(), json!({}))],
         // These have no content, or the test reads it while requests run.
-        ("POST", "/v1/session") | (_, "/v1/tap") => Vec::new(),
+        ("POST", "/v1/session") | ("DELETE", "/v1/login") | (_, "/v1/tap") => Vec::new(),
         // This needs an ACME authority, and has only its errors and a fingerprint.
         (_, "/v1/certificates/{name}/renewal") => Vec::new(),
         (_, "/v1/config") => with(&["", "format=yaml", "revision=2"]),

@@ -21,6 +21,8 @@ use crate::{
 
 endpoints!(list_join, make_join, delete_join, list_admin, make_admin, delete_admin);
 
+/// The maximum length of the label of an admin token.
+pub(super) const LABEL_BYTES_MAX: usize = 128;
 /// The default validity of a join token, in milliseconds.
 const JOIN_TTL_MS: u64 = 3_600_000;
 /// The longest validity of a token, in milliseconds: ten years.
@@ -89,7 +91,7 @@ async fn list_admin(node: Arc<Node>, _: Call<ListAdminTokens>) -> Answer<Items<T
 
 async fn make_admin(node: Arc<Node>, call: Call<CreateAdminToken>) -> Answer<NewAdminToken> {
     let Call { context: call, body: request, .. } = call;
-    if request.label.is_empty() || request.label.len() > 128 {
+    if request.label.is_empty() || request.label.len() > LABEL_BYTES_MAX {
         return Err(Refusal::invalid("label must name the owner of the token, in 1 to 128 bytes"));
     }
     let expires_at_ms = ttl_ms(request.ttl.as_deref())?.map(|ttl| clock::unix_ms() + ttl);

@@ -130,7 +130,7 @@ fn authorize(
     if is_read_only {
         caller.role = Role::Viewer;
     }
-    if let Some(needed) = operation.role.filter(|needed| caller.role < *needed) {
+    if let Some(needed) = operation.role_at(request.uri().path()).filter(|needed| caller.role < *needed) {
         let role = format!("{:?}", caller.role).to_lowercase();
         let needed = format!("{needed:?}").to_lowercase();
         let who = if is_read_only { "the request is limited to" } else { "the token has" };

@@ -1,0 +1,152 @@
+//! Single sign-on: exchanges a proof from an identity provider for an admin token (ADR 0144).
+
+use std::{net::IpAddr, sync::Arc, time::Instant};
+
+use base::{address::network, clock};
+use futures::future::join_all;
+use http::{HeaderValue, header};
+use model::{
+    Code, Name,
+    api::{ListLoginProviders, LogIn, LogOut, LoginProvider, LoginProviders, LoginRequest, NewLogin},
+    cluster::{ClusterChange, Login},
+    event::Action,
+    sso::{PERSON_LIFETIME, PIPELINE_LIFETIME},
+};
+use policy::cluster::sso::{Proof, SingleSignOn, Verified};
+
+use super::{cluster, tokens::LABEL_BYTES_MAX, write::check_still_allowed};
+use crate::{
+    admin::server::{Answer, Call, Caller, Context, Refusal, reply},
+    auth_failures::ADMIN_PORT,
+    node::{Node, refusals::RefusalReason},
+    tokens,
+};
+
+endpoints!(list, log_in, log_out);
+
+/// How many hexadecimal digits of its digest end a label that was too long.
+const DIGEST_DIGITS: usize = 32;
+
+fn single_sign_on(node: &Node) -> Result<&Arc<dyn SingleSignOn>, Refusal> {
+    let missing = || Refusal::not_found("single sign-on needs a build with the policy type login");
+    node.logins.sso.get().ok_or_else(missing)
+}
+
+/// Returns the address of the client, or `None` on the local socket.
+fn address(call: &Context) -> Option<IpAddr> {
+    call.action.address.parse().ok()
+}
+
+async fn list(node: Arc<Node>, call: Call<ListLoginProviders>) -> Answer<LoginProviders> {
+    let (checker, config) = (single_sign_on(&node)?, node.config.borrow().clone());
+    let (mut providers, mut discoveries) = (Vec::new(), Vec::new());
+    for (name, entry) in &config.sso {
+        let Some(client) = &entry.spec.client else { continue };
+        let (name, client_id, scopes) = (name.clone(), client.id.clone(), entry.spec.scopes.clone());
+        providers.push(LoginProvider { name, authorization_url: None, client_id, scopes });
+        discoveries.push(checker.authorization_url(&entry.spec, address(&call)));
+    }
+    let urls = join_all(discoveries).await;
+    for (provider, url) in providers.iter_mut().zip(urls) {
+        provider.authorization_url = url;
+    }
+    reply::json(&LoginProviders { providers })
+}
+
+async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
+    let Call { context: mut call, body, .. } = call;
+    let (member, proof) = (node.member()?, read_proof(body)?);
+    check_still_allowed(&member, &call)?;
+    let is_person = matches!(proof, Proof::Code { .. });
+    if is_person && !node.logins.codes.admit(address(&call).map(network), Instant::now()) {
+        return Err(too_many());
+    }
+    let config = node.config.borrow().clone();
+    let verified = single_sign_on(&node)?.verify(&config, &proof, address(&call)).await;
+    let Verified { sso, who, role } =
+        verified.map_err(|(code, text)| refuse(&node, &call, None, code, text))?;
+    let label = label(&sso, &who);
+    let Some((entry, role)) = config.sso.get(&sso).zip(role) else {
+        let text = format!("no grant of the sso {sso} is true for {label}: ask an admin of the cluster");
+        return Err(refuse(&node, &call, Some(&label), Code::Denied, text));
+    };
+    if !node.logins.tokens.admit(label.clone(), Instant::now()) {
+        return Err(too_many());
+    }
+    let lifetime = entry.spec.lifetime.unwrap_or(if is_person { PERSON_LIFETIME } else { PIPELINE_LIFETIME });
+    let (token, expires_ms) = (tokens::Admin::generate(), clock::unix_ms() + clock::millis(lifetime));
+    let stored = token.stored(role, label.clone(), Some(expires_ms));
+    let login = Login { token: stored, sso, sso_changed: entry.changed, number: 0 };
+    (call.caller, call.action.role) = (Caller::new(&label, role), Some(role));
+    cluster::propose(&member, &call, ClusterChange::LogIn { id: token.id.clone(), login }).await?;
+    let reply = reply::json(&NewLogin { token: token.text(), label, role, expires_ms })?;
+    Ok(reply.with_header(header::CACHE_CONTROL, HeaderValue::from_static("no-store")))
+}
+
+async fn log_out(node: Arc<Node>, call: Call<LogOut>) -> Answer<()> {
+    let (member, id) = (node.member()?, call.caller.token_id.clone());
+    let is_login = member.consensus.cluster().borrow().logins.get(&id).is_some();
+    if is_login {
+        cluster::propose(&member, &call, ClusterChange::DeleteAdminToken { id }).await?;
+    }
+    Ok(reply::empty())
+}
+
+fn read_proof(request: LoginRequest) -> Result<Proof, Refusal> {
+    let LoginRequest { sso, jwt, code, verifier, nonce, redirect_uri } = request;
+    match (sso, jwt, code, verifier, nonce, redirect_uri) {
+        (sso, Some(jwt), None, None, None, None) => Ok(Proof::Jwt { sso, jwt }),
+        (Some(sso), None, Some(code), Some(verifier), Some(nonce), Some(redirect_uri)) => {
+            Ok(Proof::Code { sso, code, verifier, nonce, redirect_uri })
+        }
+        _ => Err(Refusal::invalid("send either jwt, or sso with code, verifier, nonce and redirect_uri")),
+    }
+}
+
+fn too_many() -> Refusal {
+    Refusal::from_code(Code::Exhausted, "there are too many logins: try again in a minute")
+}
+
+/// Records a failed login in the memory of this node, and returns the response.
+fn refuse(node: &Node, call: &Context, label: Option<&str>, code: Code, text: String) -> Refusal {
+    if let Some(address) = address(call) {
+        node.auth_failures.refuse(ADMIN_PORT, address, label, &text);
+    }
+    let action = Action { role: None, message: text.clone(), ..call.action.clone() };
+    node.refusals.add(RefusalReason::LoginRefused, label, action);
+    Refusal::from_code(code, text)
+}
+
+/// Returns `NAME:WHO`. Logs and terminals show labels, so all but visible ASCII is percent-encoded.
+/// Different people never share a label: a long one ends with `%%` and a digest.
+fn label(sso: &Name, who: &str) -> String {
+    let mut label = format!("{sso}:");
+    for byte in who.bytes() {
+        if byte.is_ascii_graphic() && byte != b'%' {
+            label.push(char::from(byte));
+        } else {
+            label.push_str(&format!("%{byte:02X}"));
+        }
+    }
+    if label.len() <= LABEL_BYTES_MAX {
+        return label;
+    }
+    let digest = tokens::sha256_hex(label.as_bytes());
+    format!("{}%%{}", &label[..LABEL_BYTES_MAX - DIGEST_DIGITS - 2], &digest[..DIGEST_DIGITS])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_label_is_short_visible_and_unique() {
+        let of = |who: &str| label(&Name::new("corp").unwrap(), who);
+        assert_eq!(of("ana+x@corp.example"), "corp:ana+x@corp.example");
+        assert_eq!(of("a\n\u{1b}[2J b%0A\u{430}"), "corp:a%0A%1B[2J%20b%250A%D0%B0");
+        let [one, other] = ["1", "2"].map(|end| of(&format!("{}{end}", "é".repeat(500))));
+        assert!(one != other && one.len() == LABEL_BYTES_MAX, "{one}");
+        let long = of(&"a".repeat(500));
+        assert_ne!(of(long.strip_prefix("corp:").unwrap()), long);
+    }
+}
