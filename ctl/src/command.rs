@@ -2,6 +2,7 @@
 
 pub(crate) mod apply;
 pub(crate) mod audit;
+mod browser;
 pub(crate) mod cache;
 pub(crate) mod certificate;
 pub(crate) mod changes;

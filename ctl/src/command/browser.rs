@@ -1,0 +1,81 @@
+//! Opens the browser of this desktop, and serves its requests on the loopback interface.
+
+mod owner;
+
+use std::{convert::Infallible, net::SocketAddr, process::Stdio, rc::Rc, time::Duration};
+
+use bytes::Bytes;
+use http::{Request, Response, StatusCode};
+use http_body_util::Full;
+use hyper::{body::Incoming, server::conn::http1, service::service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::{net::TcpListener, task::LocalSet};
+
+use crate::failure::Failure;
+
+/// The backoff after `accept` fails, for example for lack of file descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+
+/// Listens on a free port of 127.0.0.1. Also returns that port.
+pub(super) async fn listen() -> Result<(TcpListener, u16), Failure> {
+    let failed = |error: std::io::Error| Failure::refused(format!("can't listen on this machine: {error}"));
+    let listener = TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0))).await.map_err(failed)?;
+    let port = listener.local_addr().map_err(failed)?.port();
+    Ok((listener, port))
+}
+
+/// Serves connections, and never returns. If `refusal` is set, other users get that text instead of
+/// a response of `handle`. Set it if a secret URL was passed to a browser's command line, where all
+/// local users can read it.
+pub(super) async fn serve(
+    listener: TcpListener,
+    refusal: Option<&'static str>,
+    handle: impl AsyncFn(Request<Incoming>) -> Response<Full<Bytes>> + 'static,
+) {
+    let (tasks, handle) = (LocalSet::new(), Rc::new(handle));
+    loop {
+        let Ok((stream, client)) = tasks.run_until(listener.accept()).await else {
+            tokio::time::sleep(ACCEPT_BACKOFF).await;
+            continue;
+        };
+        let refusal =
+            refusal.filter(|_| !stream.local_addr().is_ok_and(|own| owner::is_same_user(own, client)));
+        let handle = handle.clone();
+        tasks.spawn_local(async move {
+            let service = service_fn(move |request: Request<Incoming>| {
+                let handle = handle.clone();
+                async move {
+                    Ok::<_, Infallible>(match refusal {
+                        None => (*handle)(request).await,
+                        Some(text) => text_response(StatusCode::FORBIDDEN, text),
+                    })
+                }
+            });
+            let server = http1::Builder::new().timer(TokioTimer::new()).clone();
+            // A browser may close its connection at any time.
+            let _ = server.serve_connection(TokioIo::new(stream), service).await;
+        });
+    }
+}
+
+/// Opens the address in the browser of this desktop. Returns false if there is none.
+pub(super) fn open(address: &str) -> bool {
+    let program = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
+    let has_desktop = cfg!(target_os = "macos")
+        || ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| std::env::var_os(name).is_some());
+    has_desktop
+        && std::process::Command::new(program)
+            .arg(address)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .is_ok()
+}
+
+/// Returns a response with one line of text.
+pub(super) fn text_response(status: StatusCode, text: &str) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::new(Bytes::from(format!("{text}\n"))));
+    *response.status_mut() = status;
+    response
+}
