@@ -15,13 +15,14 @@ use crate::{
         context, doctor, export,
         floating_ip::FloatingIpSpec,
         group::GroupSpec,
-        history, import, issuer, key, limits,
+        history, import, issuer, key, limits, login,
         object::{Verbs, edit::Edit},
         policy::PolicySpec,
         request,
         requirement::RequirementSpec,
-        revocation, rollout, route, rule_set, schema, secret, sink, tap, targets, tcp_route, token, top,
-        traffic, undo, upstream, usage, waf,
+        revocation, rollout, route, rule_set, schema, secret, sink,
+        sso::SsoSpec,
+        tap, targets, tcp_route, token, top, traffic, undo, upstream, usage, waf,
     },
     failure::Failure,
     global::Global,
@@ -186,6 +187,13 @@ Examples:
     /// Tokens for the admin API.
     #[command(subcommand)]
     Token(token::Command),
+    /// Single sign-on (SSO, OpenID Connect): identity providers for admins and pipelines.
+    #[command(subcommand)]
+    Sso(Verbs<SsoSpec>),
+    /// Log in through an identity provider, and store the token in the context.
+    Login(login::Login),
+    /// Delete the token of a login, in the cluster and in the context.
+    Logout,
     /// Contexts: the addresses and credentials of your clusters.
     #[command(subcommand)]
     Context(context::Command),
@@ -298,6 +306,9 @@ impl Command {
             Command::Usage(usage) => usage.run(global).await,
             Command::Cluster(command) => command.run(global).await,
             Command::Token(command) => command.run(global).await,
+            Command::Sso(verb) => verb.run(global).await,
+            Command::Login(command) => command.run(global).await,
+            Command::Logout => login::log_out(global).await,
             Command::Context(command) => command.run(global),
             Command::Completions { shell } => output::write(&complete::script(shell)?),
             Command::Manual { folder } => {

@@ -54,7 +54,7 @@ pub(crate) struct Client {
 
 enum Transport {
     Socket(PathBuf),
-    Network { token: String, ca: String, tls: TlsConnector },
+    Network { token: Option<String>, ca: String, tls: TlsConnector },
 }
 
 /// The reason why an attempt to send a request failed.
@@ -105,6 +105,19 @@ impl Client {
 
     /// Creates a client for the cluster of this context.
     pub(crate) fn network(context: &Context, timeout: Duration) -> Result<Self, Failure> {
+        if context.token.is_empty() {
+            return Err(Failure::unauthenticated("the context has no token").hint("log in: gwctl login"));
+        }
+        let token = clean_secret("the token of the context", &context.token, Form::Token)?;
+        Self::with_token(context, Some(token), timeout)
+    }
+
+    /// Creates a client for the cluster of this context that sends no token.
+    pub(crate) fn anonymous(context: &Context, timeout: Duration) -> Result<Self, Failure> {
+        Self::with_token(context, None, timeout)
+    }
+
+    fn with_token(context: &Context, token: Option<String>, timeout: Duration) -> Result<Self, Failure> {
         if context.addresses.is_empty() {
             return Err(Failure::usage("the context has no address").hint("use --address HOST:PORT"));
         }
@@ -116,11 +129,8 @@ impl Client {
             .map_err(|error| Failure::refused(error.to_string()))?
             .with_root_certificates(roots)
             .with_no_client_auth();
-        let transport = Transport::Network {
-            token: clean_secret("the token of the context", &context.token, Form::Token)?,
-            ca: context.ca.clone(),
-            tls: TlsConnector::from(Arc::new(config)),
-        };
+        let transport =
+            Transport::Network { token, ca: context.ca.clone(), tls: TlsConnector::from(Arc::new(config)) };
         Ok(Self { transport, addresses: Addresses::new(context.addresses.clone()), timeout })
     }
 
@@ -243,6 +253,8 @@ impl Client {
         let order = if self.is_local() { vec!["the socket".to_owned()] } else { self.addresses.order() };
         let mut reasons = Vec::new();
         let mut sent = false;
+        // Without a token, each request for the status would be listed as refused.
+        let watches = write && !matches!(self.transport, Transport::Network { token: None, .. });
         for address in &order {
             let progress = Progress::new();
             let attempt = async {
@@ -253,7 +265,7 @@ impl Client {
                 biased;
                 result = attempt => Some(result),
                 () = progress.stalled(self.timeout) => None,
-                () = Box::pin(self.watch_status(address, &progress)), if write => None,
+                () = Box::pin(self.watch_status(address, &progress)), if watches => None,
             };
             match result {
                 Some(Ok(Err(failure))) if failure.code == "removed" && order.len() > 1 => {
@@ -316,7 +328,7 @@ impl Client {
                     .await
                     .map_err(|_| unreachable("the connection was not established in time".into()))?
                     .map_err(|error| unreachable(hint::connection_error(&error)))?;
-                request(progress.watch(stream), address, Some(token), call).await
+                request(progress.watch(stream), address, token.as_deref(), call).await
             }
             Transport::Socket(path) => {
                 let at = path.display().to_string();

@@ -89,6 +89,11 @@ impl Failure {
         Self::new(NOT_FOUND, text)
     }
 
+    /// Creates an error for a user who is not logged in, or can't log in.
+    pub(crate) fn unauthenticated(text: impl Into<String>) -> Self {
+        Self::new(AUTH, text)
+    }
+
     /// True if the object already exists or was changed concurrently. A pending confirmation has
     /// the same exit code, but is not a collision.
     pub(crate) fn is_collision(&self) -> bool {

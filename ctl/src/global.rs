@@ -120,6 +120,15 @@ impl Global {
         self.override_context(base)
     }
 
+    /// Returns only the parts of a context that the options and environment variables set, for
+    /// `login` and `logout`. Fails for `--socket`.
+    pub(crate) fn given_context(&self) -> Result<Context, Failure> {
+        match self.socket {
+            Some(_) => Err(Failure::usage("the local socket needs no login").hint("leave out --socket")),
+            None => self.override_context(Context::default()),
+        }
+    }
+
     fn effective_context(&self) -> Result<Context, Failure> {
         let has_token = self.token.is_some() || self.token_file.is_some();
         let is_whole = self.context.is_none() && !self.address.is_empty() && has_token && self.ca.is_some();

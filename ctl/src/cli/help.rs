@@ -16,7 +16,7 @@ const GROUPS: [(&str, &str); 5] = [
     ("Routing", "route tcp-route upstream policy requirement certificate schema rule-set sink"),
     ("Access", "consumer group key secret revocation issuer"),
     ("Config", "plan apply export edit import history diff revert rollback confirm rollout"),
-    ("Cluster", "cluster floating-ip token context audit"),
+    ("Cluster", "cluster floating-ip token sso login logout context audit"),
 ];
 /// The commands that users mean with the words of other tools.
 const SYNONYMS: [(&str, &[&str]); 4] = [

@@ -24,10 +24,12 @@ pub(super) fn refused(failure: Failure, method: &Method, path: &str, is_local: b
         ("no_quorum", _) => {
             failure.hint("a majority of the voters must be running: `gwctl cluster status` shows the others")
         }
+        // The message says why the login was refused.
+        ("unauthenticated", _) if path.starts_with("/v1/login") => failure,
         // Requests over the local socket need no admin token, so the refused token is a join token.
         ("unauthenticated", _) if !is_local => failure.hint(
-            "to create a new token, run this on the machine of a node: gwctl --socket DIR/admin.sock token create --role admin \
-             --label NAME",
+            "with single sign-on, log in again: gwctl login. Otherwise, to create a new token, run this on the machine \
+             of a node: gwctl --socket DIR/admin.sock token create --role admin --label NAME",
         ),
         // If a part of the object is missing, such as a target, the message names the right command.
         ("not_found", Some(kind)) if !failure.text.contains("`gwctl ") => {

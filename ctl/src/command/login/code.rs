@@ -1,0 +1,173 @@
+//! The authorization code flow of a native app (RFC 8252), with PKCE (RFC 7636).
+
+use std::time::Duration;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use base::percent::{decode_form, encode_component};
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use http::{Request, StatusCode};
+use hyper::body::Incoming;
+use model::api::{LoginProvider, LoginRequest};
+use tokio::{net::TcpListener, sync::mpsc};
+
+use crate::{
+    client::random_hex,
+    command::browser::{self, text_response},
+    failure::Failure,
+    output,
+};
+
+/// How long a person has to log in at the provider.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(600);
+/// The response to other users of this machine. They could send the code of their own account.
+const OTHER_USER: &str = "another user has started this login. Use gwctl login --no-browser";
+/// The response to a URL that does not end the login.
+const STRAY: &str = "This URL does not belong to the current login, which is still waiting.";
+
+/// Lets the user log in at the provider. Returns the request that exchanges the code for a token.
+pub(super) async fn authorize(
+    provider: &LoginProvider,
+    opens_browser: bool,
+) -> Result<LoginRequest, Failure> {
+    let endpoint = provider.authorization_url.as_deref().ok_or_else(|| {
+        Failure::unavailable(format!("the node can't reach the identity provider {}", provider.name))
+            .hint("the node's log has the reason. Existing tokens and the local socket still work")
+    })?;
+    let (listener, port) = browser::listen().await?;
+    let redirect_uri = format!("http://127.0.0.1:{port}/callback");
+    let (state, nonce, verifier) = (random_hex()?, random_hex()?, random_hex()? + &random_hex()?);
+    let (scope, challenge) = (provider.scopes.join(" "), challenge(&verifier));
+    let parameters = [
+        ("response_type", "code"),
+        ("client_id", provider.client_id.as_str()),
+        ("redirect_uri", redirect_uri.as_str()),
+        ("scope", scope.as_str()),
+        ("state", state.as_str()),
+        ("nonce", nonce.as_str()),
+        ("code_challenge", challenge.as_str()),
+        ("code_challenge_method", "S256"),
+    ];
+    let url = login_url(endpoint, &parameters)?;
+    let has_browser = opens_browser && browser::open(&url);
+    let action =
+        if has_browser { "Log in with the browser that has opened" } else { "Open this URL in a browser" };
+    output::note(&format!(
+        "{action}:\n\n{url}\n\nIf the browser is on another machine, it ends at a page that does not load.\n\
+         Paste the URL of that page here."
+    ));
+    let code = wait_for_code(listener, state, has_browser).await?;
+    Ok(LoginRequest {
+        sso: Some(provider.name.clone()),
+        code: Some(code),
+        verifier: Some(verifier),
+        nonce: Some(nonce),
+        redirect_uri: Some(redirect_uri),
+        ..LoginRequest::default()
+    })
+}
+
+/// Returns the code challenge of the method S256 (RFC 7636, section 4.2).
+fn challenge(verifier: &str) -> String {
+    URL_SAFE_NO_PAD.encode(digest(&SHA256, verifier.as_bytes()))
+}
+
+/// Adds the parameters to the provider's URL. Other schemes than HTTP and HTTPS are refused, because
+/// the desktop would start the program for that scheme.
+fn login_url(endpoint: &str, parameters: &[(&str, &str)]) -> Result<String, Failure> {
+    let is_web = endpoint.starts_with("https://") || endpoint.starts_with("http://");
+    if !is_web || !endpoint.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err(Failure::refused(format!("the provider's login page is no HTTP(S) URL: {endpoint:?}"))
+            .hint("check `authorization_endpoint` in the provider's discovery document"));
+    }
+    let pairs: Vec<String> =
+        parameters.iter().map(|(name, value)| format!("{name}={}", encode_component(value))).collect();
+    let separator = if endpoint.contains('?') { '&' } else { '?' };
+    Ok(format!("{endpoint}{separator}{}", pairs.join("&")))
+}
+
+/// Waits until the browser requests the callback URL, or the user pastes it.
+async fn wait_for_code(listener: TcpListener, state: String, has_browser: bool) -> Result<String, Failure> {
+    let (sender, mut results) = mpsc::unbounded_channel::<Result<String, Failure>>();
+    let accept =
+        move |url: &str| read_callback(url, &state).is_some_and(|result| sender.send(result).is_ok());
+    let accept_pasted = accept.clone();
+    // A read of standard input can't be cancelled. The runtime would wait for a task, but not for a thread.
+    std::thread::spawn(move || {
+        for line in std::io::stdin().lines().map_while(Result::ok) {
+            if !line.trim().is_empty() && !accept_pasted(line.trim()) {
+                output::note(STRAY);
+            }
+        }
+    });
+    let handle = async move |request: Request<Incoming>| match accept(&request.uri().to_string()) {
+        true => {
+            text_response(StatusCode::OK, "You can close this page. gwctl shows the result of the login.")
+        }
+        false => text_response(StatusCode::BAD_REQUEST, STRAY),
+    };
+    let serving = browser::serve(listener, has_browser.then_some(OTHER_USER), handle);
+    tokio::select! {
+        Some(result) = results.recv() => result,
+        _ = tokio::time::timeout(LOGIN_TIMEOUT, Box::pin(serving)) => {
+            Err(Failure::unknown("the login was not finished in time").hint("run `gwctl login` again"))
+        }
+    }
+}
+
+/// Returns the code or the provider's error in a callback URL (RFC 6749, section 4.1.2). Returns
+/// `None` if the URL does not belong to the login with this `state`.
+fn read_callback(url: &str, state: &str) -> Option<Result<String, Failure>> {
+    let (_, query) =
+        url.split('#').next()?.split_once('?').filter(|(path, _)| path.ends_with("/callback"))?;
+    let parameter = |name: &str| {
+        let value = query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))?;
+        Some(String::from_utf8_lossy(&decode_form(value)).into_owned())
+    };
+    match (parameter("state"), parameter("error")) {
+        (Some(other), _) if other != state => None,
+        // Some providers omit the state in errors. Such a URL can only end the login.
+        (_, Some(error)) => {
+            let failure =
+                Failure::unauthenticated(format!("the identity provider refused the login: {error}"));
+            Some(Err(Failure { lines: parameter("error_description").into_iter().collect(), ..failure }))
+        }
+        (Some(_), None) => parameter("code").map(Ok),
+        (None, None) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The example of RFC 7636, appendix B.
+    #[test]
+    fn the_challenge_is_the_digest_of_the_verifier() {
+        let verifier = "dBjftJeZ4CVP-mB92K27uhbUJU1p1r_wW1gFWFOEjXk";
+        assert_eq!(challenge(verifier), "E9Melhoa2OwvFrEMTJguCHaoeK1t8URWbuGJSstw-cM");
+    }
+
+    #[test]
+    fn only_web_pages_are_opened() {
+        let url = |endpoint: &str| login_url(endpoint, &[("scope", "a b&c")]).ok();
+        assert_eq!(url("https://idp/auth").unwrap(), "https://idp/auth?scope=a%20b%26c");
+        assert_eq!(url("http://idp/auth?p=1").unwrap(), "http://idp/auth?p=1&scope=a%20b%26c");
+        for endpoint in ["file:///etc/passwd", "--help", "ssh://a", "https://a/\u{1b}[2J", "https://a b", ""]
+        {
+            assert_eq!(url(endpoint), None, "{endpoint:?}");
+        }
+    }
+
+    #[test]
+    fn a_code_needs_the_state_of_the_login() {
+        let read = |url: &str| read_callback(url, "s");
+        assert_eq!(read("/callback?session_state=x&code=a%2Fb&state=s"), Some(Ok("a/b".to_owned())));
+        assert_eq!(read("http://127.0.0.1:1/callback?state=s&code=a#_=_"), Some(Ok("a".to_owned())));
+        for query in ["code=a", "code=a&state=", "code=a&state=t", "error=a&state=t", "state=s"] {
+            assert_eq!(read(&format!("/callback?{query}")), None, "{query}");
+        }
+        assert_eq!(read("/other?code=a&state=s"), None);
+        let failure = read("/callback?error=access_denied&error_description=no+way").unwrap().unwrap_err();
+        assert!(failure.text.ends_with("access_denied") && failure.lines == ["no way"], "{failure}");
+    }
+}
