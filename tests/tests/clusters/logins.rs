@@ -21,7 +21,7 @@ use phalanx_tests::{Cluster, http, until};
 use serde_json::{Value, json};
 
 /// An identity provider. Its codes contain the nonce of the login.
-struct Provider {
+pub(crate) struct Provider {
     address: SocketAddr,
     key: EcdsaKeyPair,
     /// The number of refreshes.
@@ -29,7 +29,7 @@ struct Provider {
 }
 
 impl Provider {
-    fn start() -> Arc<Self> {
+    pub(crate) fn start() -> Arc<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let key = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).unwrap();
         let address = listener.local_addr().unwrap();
@@ -44,8 +44,16 @@ impl Provider {
         provider
     }
 
-    fn issuer(&self) -> String {
+    pub(crate) fn issuer(&self) -> String {
         format!("http://{}", self.address)
+    }
+
+    /// Returns a JWT with these claims.
+    pub(crate) fn sign(&self, claims: &Value) -> String {
+        let head = json!({"alg": "ES256", "kid": "k", "typ": "JWT"}).to_string();
+        let message = format!("{}.{}", encode(head), encode(claims.to_string()));
+        let signature = self.key.sign(&SystemRandom::new(), message.as_bytes()).unwrap();
+        format!("{message}.{}", encode(signature))
     }
 
     fn serve(&self, mut stream: BufReader<TcpStream>) {
@@ -93,11 +101,8 @@ impl Provider {
             }
             None => (300, self.refreshes.fetch_add(1, Relaxed) + 1),
         };
-        let head = json!({"alg": "ES256", "kid": "k", "typ": "JWT"}).to_string();
-        let message = format!("{}.{}", encode(head), encode(claims.to_string()));
-        let signature = self.key.sign(&SystemRandom::new(), message.as_bytes()).unwrap();
         json!({
-            "id_token": format!("{message}.{}", encode(signature)), "expires_in": expires_in,
+            "id_token": self.sign(&claims), "expires_in": expires_in,
             "access_token": format!("access-{number}"), "refresh_token": format!("refresh-{number}"),
         })
     }
@@ -108,7 +113,7 @@ fn encode(bytes: impl AsRef<[u8]>) -> String {
 }
 
 /// Returns a parameter of a query or form whose value needs no decoding.
-fn parameter<'t>(text: &'t str, name: &str) -> Option<&'t str> {
+pub(crate) fn parameter<'t>(text: &'t str, name: &str) -> Option<&'t str> {
     text.split(['?', '&']).find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
 }
 

@@ -69,6 +69,7 @@ mod secrets;
 mod security;
 mod serve;
 mod sinks;
+mod sso;
 mod stolen_node;
 mod taps;
 mod tcp_routes;
