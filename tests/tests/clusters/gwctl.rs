@@ -123,3 +123,17 @@ fn nodes_can_join_and_be_removed_and_errors_have_exit_codes() {
     std::fs::set_permissions(&gwctl.contexts, open).unwrap();
     gwctl.fails("route list", 1, "chmod 600");
 }
+
+#[test]
+fn a_timer_can_copy_a_secret_from_a_vault() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_cluster, gwctl) = formed(dir.path());
+    let copy = |value: &str| (gwctl.feed("secret set llm-key", value).code, gwctl.must("secret list"));
+    let (code, first) = copy("sk-1");
+    assert_eq!(code, 0);
+    // The list has the revision of the last change. A failed `vault` prints nothing.
+    for (value, code) in [("sk-1", 0), ("sk-1\n", 0), ("", 2), ("\n", 2)] {
+        assert_eq!(copy(value), (code, first.clone()), "{value:?}");
+    }
+    assert_ne!(copy("sk-2").1, first);
+}
