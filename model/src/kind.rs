@@ -169,7 +169,13 @@ impl Kind {
         matches!(self, Self::Schema | Self::RuleSet)
     }
 
-    /// Returns the maximum size of an object of this kind, in bytes of canonical JSON.
+    /// True if objects of this kind can be too large for one record of the store (ADR 0044).
+    pub fn is_stored_in_parts(self) -> bool {
+        self.has_files() || self == Self::Certificate
+    }
+
+    /// Returns the maximum size of an object of this kind, in bytes of canonical JSON. The revocation
+    /// lists of a certificate don't count.
     pub fn bytes_max(self) -> usize {
         if self.has_files() { file_set::PACKED_BYTES_MAX } else { OBJECT_BYTES_MAX }
     }

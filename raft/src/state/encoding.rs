@@ -22,7 +22,7 @@ use crate::{
 /// Returns the numbered parts of a document that don't fit into its object's record.
 fn further_parts(kind: Kind, doc: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     // All other objects fit into one record.
-    let doc = if kind.has_files() { doc } else { &[] };
+    let doc = if kind.is_stored_in_parts() { doc } else { &[] };
     doc.chunks(PART_BYTES).enumerate().skip(1)
 }
 
@@ -44,7 +44,7 @@ impl State {
         let (old, stored) = (before.get(kind, name), self.config.get(kind, name));
         self.object_bytes += object_bytes(name, stored.as_ref());
         self.object_bytes = self.object_bytes.saturating_sub(object_bytes(name, old.as_ref()));
-        if kind.has_files() {
+        if kind.is_stored_in_parts() {
             let part_at = |number| key(PART, &part_key(&object, number));
             let old = old.iter().flat_map(|old| further_parts(kind, &old.doc));
             steps.extend(old.map(|(number, _)| Step::Delete(part_at(number))));
@@ -191,7 +191,7 @@ pub(crate) fn stored_object(record: ObjectRecord) -> StoredObject {
 pub(crate) fn object_record(kind: Kind, stored: &StoredObject) -> ObjectRecord {
     let StoredObject { created, changed, doc } = stored;
     let (doc, bytes) = match doc.get(..PART_BYTES) {
-        Some(first) if kind.has_files() => (first, doc.len() as u64),
+        Some(first) if kind.is_stored_in_parts() => (first, doc.len() as u64),
         _ => (&**doc, 0),
     };
     ObjectRecord { created: created.0, changed: changed.0, doc: doc.to_vec(), bytes }
