@@ -60,7 +60,8 @@ pub struct Object {
     /// The revision that last changed the object. In quotes, it is the object's ETag.
     pub changed: Revision,
     /// The fields of the object. Secrets are omitted: the digest of a key and the private key of a
-    /// certificate. For a certificate, `leaf` describes the first certificate of the chain.
+    /// certificate. For a certificate, `leaf` describes the first certificate of the chain, and `crls`
+    /// the revocation lists.
     pub spec: Value,
     /// In a list with the parameter `traffic`: the requests of this route or consumer, if it had
     /// any.

@@ -5,6 +5,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Name, defaults::is_default, redacted::Secret, upstream::TlsVersion};
 
+/// The maximum size of a file with revocation lists, in bytes.
+pub const CRL_FILE_BYTES_MAX: usize = 16 << 20;
+/// The maximum size of [`ClientAuth::crl`], in bytes. A file in DER format grows by a third as PEM.
+pub(crate) const CRL_TEXT_BYTES_MAX: usize = 22 << 20;
+
 /// A certificate chain with its private key. The private key is a secret: it is replicated and
 /// stored, but never shown.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -133,6 +138,12 @@ pub struct ClientAuth {
     /// The certificate authorities that may sign client certificates, in PEM format. At most 100.
     #[schemars(extend("x-text" = "plain"))]
     pub ca: String,
+    /// Up to 100 revocation lists (CRL) in PEM format, each signed by a CA in `ca`. Responses have
+    /// only a summary, in `crls`. A write without this field keeps the lists, and an empty text
+    /// removes them. The default is none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[schemars(extend("x-text" = "plain"))]
+    pub crl: String,
     /// Whether clients must present a certificate. An untrusted or expired one always fails the
     /// handshake.
     #[serde(default)]

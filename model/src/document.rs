@@ -64,7 +64,10 @@ pub struct InvalidObject {
 /// returns all errors, with paths that begin with `path`, and the valid parts of the object.
 pub fn read_object(kind: Kind, path: &str, value: &Value) -> Result<Arc<[u8]>, InvalidObject> {
     // The size limit bounds the cost of later checks, so an oversized object is not passed on.
-    let (doc, bytes_max) = (canonical(value), kind.bytes_max());
+    // Revocation lists have their own limit.
+    let lists = value["client"].get("crl").filter(|lists| kind == Kind::Certificate && lists.is_string());
+    let bytes_max = kind.bytes_max() + lists.map_or(0, |lists| canonical(lists).len());
+    let doc = canonical(value);
     if doc.len() > bytes_max {
         let message = format!("has {} bytes, but may have at most {bytes_max}", doc.len());
         let rest = canonical(&Value::Null);

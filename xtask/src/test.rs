@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The tools that the ignored tests need.
-const TOOLS: [Tool; 14] = [
+const TOOLS: [Tool; 15] = [
     Tool::Nextest,
     Tool::Chromium,
     Tool::Curl,
@@ -25,6 +25,7 @@ const TOOLS: [Tool; 14] = [
     Tool::Iproute,
     Tool::Knot,
     Tool::KubernetesApi,
+    Tool::Openssl,
     Tool::Pebble,
     Tool::Prometheus,
     Tool::Python,

@@ -1,13 +1,19 @@
 //! `gwctl certificate`: options for certificates, a list of expiry dates, and renewals.
 
-use std::time::{Duration, Instant};
+use std::{
+    fs::File,
+    io::Read,
+    time::{Duration, Instant},
+};
 
 use base::{clock, secret::Form};
+use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use model::{
     Kind, Name,
     api::{CommonParameters, Consistency, GetRenewal, NoBody, Object, RenewCertificate},
+    certificate::CRL_FILE_BYTES_MAX,
 };
 use serde_json::{Value, json};
 
@@ -197,6 +203,46 @@ pub(crate) struct CertificateSpec {
     /// Require client certificates (mTLS) that a CA in this file (PEM) has signed.
     #[arg(long, value_name = "FILE")]
     client_ca: Option<String>,
+    /// Refuse the client certificates that the revocation lists (CRL) in this file name: PEM with one
+    /// or more lists, or DER. Replaces all lists.
+    #[arg(long, value_name = "FILE")]
+    client_crl: Option<String>,
+    /// Remove all revocation lists.
+    #[arg(long, conflicts_with = "client_crl")]
+    no_client_crl: bool,
+}
+
+/// Reads revocation lists from a file, or PEM from standard input for `-`. Returns them as PEM.
+fn read_crl(file: &str) -> Result<String, Failure> {
+    let invalid = |reason: String| Failure::usage(format!("{file}: {reason}"));
+    let mut bytes = Vec::new();
+    if file == "-" {
+        bytes = read(file)?.into_bytes();
+    } else {
+        let limit = CRL_FILE_BYTES_MAX as u64 + 1;
+        let copied = File::open(file).and_then(|opened| opened.take(limit).read_to_end(&mut bytes));
+        copied.map_err(|error| invalid(error.to_string()))?;
+    }
+    if bytes.len() > CRL_FILE_BYTES_MAX {
+        return Err(invalid(format!("revocation lists may have at most {} MiB", CRL_FILE_BYTES_MAX >> 20)));
+    }
+    match str::from_utf8(&bytes) {
+        // A failed download must not remove the lists.
+        Ok("") => Err(invalid("it is empty; to remove the lists, use --no-client-crl".to_owned())),
+        Ok(text) => Ok(text.trim_start_matches('\u{feff}').to_owned() + "\n"),
+        Err(_) => {
+            Ok(format!("-----BEGIN X509 CRL-----\n{}\n-----END X509 CRL-----\n", STANDARD.encode(&bytes)))
+        }
+    }
+}
+
+/// Formats the number of revoked certificates, and the date on which the first list expires.
+fn format_crls(spec: &Value) -> String {
+    let numbers = |field: &'static str| {
+        spec["crls"].as_array().into_iter().flatten().filter_map(move |list| list[field].as_u64())
+    };
+    let Some(end_s) = numbers("next_update_s").min() else { return String::new() };
+    format!("{} revoked, expires {}", numbers("revoked").sum::<u64>(), format_date(end_s))
 }
 
 impl Spec for CertificateSpec {
@@ -210,8 +256,9 @@ Examples:
     const SET: &'static str = "\
 Examples:
   gwctl certificate set shop --chain fullchain.pem --key privkey.pem --wait all
-  gwctl certificate set shop --client-ca partners.pem --set client.mode=optional";
-    const COLUMNS: &'static [&'static str] = &["HOSTS", "EXPIRES", "DEFAULT", "SUBJECT"];
+  gwctl certificate set shop --client-ca partners.pem --set client.mode=optional
+  gwctl certificate set shop --client-crl partners.crl --wait all";
+    const COLUMNS: &'static [&'static str] = &["HOSTS", "EXPIRES", "DEFAULT", "SUBJECT", "CRL"];
     const OPTIONAL_COLUMNS: &'static [&'static str] = &["SUBJECT"];
 
     fn change(&self, _name: &str, spec: &mut Value) -> Result<(), Failure> {
@@ -231,6 +278,10 @@ Examples:
         field::put_option(spec, &["default"], self.default);
         field::put_option(spec, &["min_version"], &self.min_version);
         field::put_option(spec, &["client", "ca"], pem(&self.client_ca)?);
+        field::put_option(spec, &["client", "crl"], self.client_crl.as_deref().map(read_crl).transpose()?);
+        if self.no_client_crl && spec["client"].is_object() {
+            field::put(spec, &["client", "crl"], json!(""));
+        }
         field::put_option(spec, &["acme"], begins_acme.then(|| json!({})));
         field::put_option(spec, &["acme", "directory"], &self.acme_directory);
         field::put_option(spec, &["acme", "contact"], &self.acme_contact);
@@ -266,6 +317,7 @@ Examples:
             expiry_s(spec).map(format_date).unwrap_or_default(),
             if spec["default"] == true { "yes".to_owned() } else { String::new() },
             leaf["subject"].as_str().unwrap_or_default().to_owned(),
+            format_crls(spec),
         ]
     }
 }

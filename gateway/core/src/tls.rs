@@ -4,14 +4,18 @@ pub mod certificate;
 pub mod certificates;
 pub(crate) mod challenges;
 pub mod client;
+pub mod crl;
 pub mod distinguished_name;
 pub mod roots;
 pub mod tickets;
 pub mod verify;
 
+use std::rc::Rc;
+
 pub use certificate::CertificateInfo;
 pub use challenges::{ChallengeAnswer, Challenges};
 pub use client::ClientCertificate;
+pub use crl::{ClientChain, CrlInfo};
 use tickets::ClientAuthContext;
 
 /// The result of a TLS handshake.
@@ -21,4 +25,6 @@ pub struct Handshake {
     pub context: ClientAuthContext,
     /// The client's certificate, if it sent one.
     pub client: Option<Box<ClientCertificate>>,
+    /// All certificates that the client has sent.
+    pub chain: Option<Rc<ClientChain>>,
 }

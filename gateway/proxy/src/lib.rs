@@ -40,7 +40,7 @@ pub use gateway_core::{
         packed::{pack, unpack},
         rate_limits::{KeyName, Pushers, QuotaPeriod, RateLimits},
     },
-    tls::{CertificateInfo, ChallengeAnswer, Challenges, ClientCertificate},
+    tls::{CertificateInfo, ChallengeAnswer, Challenges, ClientCertificate, CrlInfo, client::describe_crls},
 };
 pub use policy::Catalog;
 pub use upstream::{

@@ -38,7 +38,7 @@ use aws_lc_rs::hmac;
 use gateway_core::{
     message::{matcher::Head, reading::Reading},
     support::{Map, limits::Limits},
-    tls::{certificates::Certificates, tickets::Tickets},
+    tls::{CrlInfo, certificates::Certificates, tickets::Tickets},
 };
 use http::{HeaderMap, HeaderName};
 use imbl::{OrdMap, OrdSet};
@@ -226,6 +226,11 @@ impl Plan {
     /// Returns the name of the certificate that most clients get for this host.
     pub fn certificate_for(&self, host: &str) -> Option<&Name> {
         self.certificates.name_for(host)
+    }
+
+    /// Returns the revocation lists of each certificate that requests client certificates.
+    pub fn crls(&self) -> impl Iterator<Item = (&Name, &[CrlInfo])> {
+        self.certificates.crls()
     }
 
     /// Returns the upstreams with active health checks.

@@ -11,7 +11,8 @@ use super::{
 };
 use crate::{Kind, Name, Revision, document::DOCUMENT_BYTES_MAX, duration::OptionalText};
 
-/// The maximum size of a body with files, in bytes. JSON escapes some of their characters.
+/// The maximum size of a body with files or revocation lists, in bytes. JSON escapes some of their
+/// characters.
 const FILES_BYTES_MAX: usize = 32 << 20;
 
 crate::operations! {
@@ -53,7 +54,7 @@ crate::operations! {
         /// The name of the object.
         pub name: Name,
     }: PUT "/v1/{kind}/{name}", Operator, ObjectSpec => 200 WriteResult,
-        common = CONFIG_WRITE, takes_if_match = true;
+        common = CONFIG_WRITE, takes_if_match = true, has_document = true, body_bytes_max = FILES_BYTES_MAX;
 
     /// Delete an object. Deleting a key revokes it.
     DeleteObject {

@@ -1,7 +1,7 @@
 //! Validates certificates, except for their X.509 content, which the data plane checks.
 
 use super::{Violations, text};
-use crate::{Acme, AcmeDns, Certificate};
+use crate::{Acme, AcmeDns, Certificate, certificate::CRL_TEXT_BYTES_MAX};
 
 /// The maximum number of hosts in a certificate of Let's Encrypt.
 const ACME_HOSTS_MAX: usize = 100;
@@ -64,6 +64,10 @@ pub(super) fn check(certificate: &Certificate, violations: &mut Violations) {
         if !pem.contains("-----BEGIN ") {
             violations.add(location, "is not in PEM format: a line -----BEGIN …----- is missing");
         }
+    }
+    if certificate.client.as_ref().is_some_and(|client| client.crl.len() > CRL_TEXT_BYTES_MAX) {
+        let most = CRL_TEXT_BYTES_MAX >> 20;
+        violations.add("client.crl", format!("may have at most {most} MiB: leave out expired certificates"));
     }
     if let Some(acme) = &certificate.acme {
         check_acme(certificate, acme, violations);

@@ -1,16 +1,16 @@
-//! Checks for certificates that expire soon or have expired, for failed ACME orders, and for hosts that
-//! have lost their certificate.
+//! Checks for certificates and revocation lists that expire soon or have expired, for failed ACME orders,
+//! and for hosts that have lost their certificate.
 
 use std::collections::BTreeMap;
 
-use gateway::{CertificateInfo, Gateway, Plan};
+use gateway::{CertificateInfo, CrlInfo, Gateway, Plan};
 use model::{
     Name,
     api::{FoundProblem, ProblemKind},
 };
 
 use super::{CheckContext, dependents::Dependents};
-use crate::tasks::acme;
+use crate::tasks::{acme, certificates::EXPIRY_WARNING_S};
 
 /// Warn if the node certificate expires within this many milliseconds. Renewal is due much earlier.
 const NODE_EXPIRY_WARNING_MS: u64 = 5 * 86_400_000;
@@ -47,6 +47,8 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
         if days_left < 0 { add_harm(visit, &name, problem) } else { problem }
     });
     let mut found: Vec<FoundProblem> = failed.values().cloned().chain(expiring).take(REPORTED_MAX).collect();
+    let crls = plan.iter().flat_map(|plan| plan.crls());
+    found.extend(crls.filter_map(|(name, lists)| describe_crls(name, lists, now_s)).take(REPORTED_MAX));
     let expires_ms = visit.member.identity.certificate_expires_at_ms();
     if expires_ms < visit.now_ms + NODE_EXPIRY_WARNING_MS {
         found.push(FoundProblem::new(
@@ -125,6 +127,28 @@ fn describe_order(name: &Name, error: &str, is_valid: bool, wait_s: u64) -> Foun
     )
 }
 
+/// Reports the list that expires first, of those that are due. Many lists are valid for only a week, so
+/// a list is due in the last sixth of its lifetime, as an ACME certificate is.
+fn describe_crls(name: &Name, lists: &[CrlInfo], now_s: u64) -> Option<FoundProblem> {
+    let due = lists.iter().filter(|list| {
+        let lifetime_s = list.next_update_s.saturating_sub(list.this_update_s);
+        list.next_update_s <= now_s + EXPIRY_WARNING_S.min(lifetime_s / 6)
+    });
+    let list = due.min_by_key(|list| list.next_update_s)?;
+    let when = match list.next_update_s.checked_sub(now_s).map(|left_s| left_s / 86_400) {
+        None => "has expired".to_owned(),
+        Some(0) => "expires within a day".to_owned(),
+        Some(days) => format!("expires within {} days", days + 1),
+    };
+    Some(FoundProblem::new(
+        ProblemKind::CertificateEnds,
+        name,
+        format!("the revocation list of {} in certificate {name} {when}", list.issuer),
+        "not affected; the list stays in force, but lacks newer revocations",
+        format!("gwctl certificate set {name} --client-crl FILE"),
+    ))
+}
+
 fn describe(name: &str, days_left: i64) -> FoundProblem {
     let (what, clients) = match days_left {
         ..0 => (format!("certificate {name} has expired"), "reject the certificate"),
@@ -139,6 +163,17 @@ fn describe(name: &str, days_left: i64) -> FoundProblem {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_revocation_list_is_reported_in_the_last_sixth_of_its_lifetime() {
+        let list =
+            CrlInfo { issuer: "CN=ca".into(), revoked: 1, this_update_s: 0, next_update_s: 30 * 86_400 };
+        let (name, lists) = (Name::new("a").unwrap(), [list]);
+        let what = |day: u64| describe_crls(&name, &lists, day * 86_400 + 1).map(|problem| problem.what);
+        assert_eq!(what(24), None);
+        assert_eq!(what(25).unwrap(), "the revocation list of CN=ca in certificate a expires within 5 days");
+        assert!(what(30).unwrap().ends_with("has expired"));
+    }
 
     #[test]
     fn a_certificate_that_has_ended_affects_clients() {

@@ -13,7 +13,7 @@ const FIRST_DELAY: Duration = Duration::from_secs(10);
 /// The time between two checks.
 const INTERVAL: Duration = Duration::from_secs(12 * 3_600);
 /// The log warns about certificates that expire within this time, in seconds.
-const EXPIRY_WARNING_S: u64 = 14 * 86_400;
+pub(crate) const EXPIRY_WARNING_S: u64 = 14 * 86_400;
 /// The maximum number of warnings per check.
 const WARNINGS_MAX: usize = 20;
 

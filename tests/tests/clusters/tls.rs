@@ -4,11 +4,13 @@ use std::{
     io::BufReader,
     net::{SocketAddr, TcpStream},
     path::PathBuf,
+    process::Command,
     sync::Arc,
 };
 
 use phalanx_tests::{
     Cluster, Origin,
+    gwctl::Gwctl,
     http::{self, Answer},
     node::free_port,
     until,
@@ -17,7 +19,7 @@ use rustls::{
     ClientConfig, ClientConnection, HandshakeKind, RootCertStore, StreamOwned,
     version::{TLS12, TLS13},
 };
-use rustls_pki_types::{CertificateDer, ServerName};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -66,6 +68,25 @@ impl TestCluster {
         let socket = self.cluster.admin(index).socket().display().to_string();
         let words: Vec<&str> = ["--socket", &socket].into_iter().chain(line.split(' ')).collect();
         self.cluster.gwctl(&words)
+    }
+
+    /// Runs a script in the folder of the test. Returns whether it has succeeded, and its output.
+    fn shell(&self, script: &str) -> (bool, String) {
+        let ran = Command::new("sh").args(["-c", script]).current_dir(self.dir.path()).output().unwrap();
+        (ran.status.success(), String::from_utf8_lossy(&[ran.stdout, ran.stderr].concat()).into_owned())
+    }
+
+    /// Opens a connection to a node with the client certificate `NAME.pem`.
+    fn connect_as(&self, index: usize, server: &TestCertificate, name: &str) -> Stream {
+        let read = |ending: &str| std::fs::read(self.dir.path().join(format!("{name}.{ending}"))).unwrap();
+        let own = CertificateDer::from_pem_slice(&read("pem")).unwrap();
+        let key = PrivateKeyDer::from_pem_slice(&read("key")).unwrap();
+        let mut roots = RootCertStore::empty();
+        roots.add(server.der.clone()).unwrap();
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let config = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]).unwrap();
+        let config = config.with_root_certificates(roots).with_client_auth_cert(vec![own], key).unwrap();
+        connect(self.tls[index], &Arc::new(config))
     }
 
     fn put(&self, index: usize, made: &TestCertificate) -> String {
@@ -204,4 +225,71 @@ fn session_tickets_end_with_the_removal_of_a_node_and_the_replacement_of_secrets
             until("the old ticket is refused", || (!is_resumed(config)).then_some(()));
         }
     }
+}
+
+#[test]
+#[ignore = "needs curl and openssl: run `cargo xtask test`"]
+fn a_revoked_client_certificate_fails_on_all_nodes() {
+    let (mut served, origin) = (TestCluster::form(2), Origin::start());
+    served.cluster.route_to(&origin, 0);
+    let (is_made, output) = served.shell(include_str!("revocation_lists.sh"));
+    assert!(is_made, "{output}");
+    let made = served.create_certificate("a");
+    served.put(0, &made);
+    let (dir, gwctl) = (served.dir.path().display().to_string(), Gwctl::new(served.dir.path()));
+    let socket = served.cluster.admin(0).socket().display().to_string();
+    let set =
+        |options: &str| format!("--socket {socket} certificate set shop {options} --wait all --timeout 60s");
+    let passes = |served: &TestCluster, index: usize, name: &str| {
+        let port = served.tls[index].port();
+        let to = format!("--noproxy '*' --resolve a.example:{port}:127.0.0.1 https://a.example:{port}/");
+        served.shell(&format!("curl -fsk --cert {name}.pem --key {name}.key {to}")).0
+    };
+    let session = |option: &str| {
+        let request = r"printf 'GET / HTTP/1.1\r\nHost: a.example\r\nConnection: close\r\n\r\n'";
+        let to = format!("-connect {} -servername a.example -cert lost.pem -key lost.key", served.tls[1]);
+        served.shell(&format!("{request} | openssl s_client -ign_eof {to} {option} session")).1
+    };
+    gwctl.must(&set(&format!("--client-ca {dir}/ca.pem")));
+    session("-sess_out");
+    let resumed = session("-sess_in");
+    assert!(resumed.contains("Reused,") && resumed.contains("HTTP/1.1 200"), "{resumed}");
+    let mut open = [(0, "lost", 421), (1, "lost", 421), (1, "good", 200)]
+        .map(|(index, name, status)| (served.connect_as(index, &made, name), status));
+    assert!(open.iter_mut().all(|(stream, _)| get(stream).unwrap().status == 200));
+
+    gwctl.must(&set(&format!("--client-crl {dir}/large.der")));
+    for (stream, status) in &mut open {
+        assert_eq!(get(stream).unwrap().status, *status);
+    }
+    let refused = session("-sess_in");
+    assert!(refused.contains("certificate revoked") && !refused.contains("HTTP/1.1 200"), "{refused}");
+    assert!(served.gwctl(1, "certificate list").contains("100000 revoked"));
+    assert!(served.gwctl(1, "certificate get shop").len() < 10_000);
+
+    // A new chain and a restart keep the list.
+    let new = served.create_certificate("new");
+    gwctl.must(&set(&format!("--chain {dir}/new --key {}", new.key_file.display())));
+    served.cluster.nodes[1].kill();
+    served.cluster.nodes[1].start();
+    until("the node serves again", || passes(&served, 1, "good").then_some(()));
+    assert!(!passes(&served, 0, "lost") && !passes(&served, 1, "lost"));
+
+    until("both nodes are ready", || (0..2).all(|at| served.cluster.admin(at).is_ready()).then_some(()));
+    gwctl.must(&set(&format!("--client-crl {dir}/old.crl")));
+    assert!(!passes(&served, 0, "lost") && passes(&served, 0, "good"));
+    until("doctor reports the expired list", || {
+        let report = gwctl.run(&format!("--socket {socket} doctor")).out;
+        report.contains("revocation list of CN=partners").then_some(())
+    });
+    for (options, why) in [
+        (format!("--client-crl {dir}/delta.crl"), "is a delta list"),
+        (format!("--client-ca {dir}/new"), "has no valid signature"),
+        ("--client-crl /dev/null".to_owned(), "it is empty"),
+    ] {
+        let ran = gwctl.run(&set(&options));
+        assert!(ran.code != 0 && ran.err.contains(why), "{ran:?}");
+    }
+    gwctl.must(&set("--no-client-crl"));
+    assert!(passes(&served, 1, "lost"));
 }

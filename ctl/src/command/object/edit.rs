@@ -64,8 +64,9 @@ pub(super) async fn run(
     let revision = object.changed.0;
     let mut spec = object.spec;
     if kind == Kind::Certificate {
-        // `leaf` is read-only certificate information that the server adds.
+        // `leaf` and `crls` are read-only information that the server adds.
         crate::input::field::drop_field(&mut spec, "leaf");
+        crate::input::field::drop_field(&mut spec, "crls");
     }
     let before = format!(
         "# {} {name}, revision {revision}\n# Save and close to apply your changes. Close without saving to cancel.\n{}",

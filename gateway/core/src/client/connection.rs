@@ -25,7 +25,7 @@ use crate::{
         limits::{Limit, Limits},
         timer,
     },
-    tls::{ClientCertificate, Handshake, certificates::Certificates},
+    tls::{ClientCertificate, ClientChain, Handshake, certificates::Certificates},
 };
 
 /// During a graceful shutdown, a new connection stays open for this long, because its first request
@@ -214,10 +214,22 @@ impl Connection {
         self.handshake.get()?.client.as_deref()
     }
 
+    /// Returns all certificates that the client has sent.
+    pub fn chain(&self) -> Option<&Rc<ClientChain>> {
+        self.handshake.get()?.chain.as_ref()
+    }
+
     /// True if the connection may carry requests for this host. Over TLS, this depends on the
-    /// certificate of the handshake.
+    /// certificate of the handshake, and the client's certificate must not be revoked.
     pub fn may_request(&self, host: &str, certificates: &Certificates) -> bool {
-        self.handshake.get().is_none_or(|handshake| certificates.may_serve(host, handshake.context))
+        let Some(handshake) = self.handshake.get() else { return true };
+        if let Some(chain) = &handshake.chain {
+            certificates.apply_lists(host, chain);
+            if certificates.is_revoked(chain) {
+                return false;
+            }
+        }
+        certificates.may_serve(host, handshake.context)
     }
 
     /// Returns the listener on which the requests of this connection arrive.

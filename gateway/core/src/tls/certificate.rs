@@ -21,6 +21,7 @@ use x509_parser::{
 
 use super::{
     client::ClientVerification,
+    crl::RevocationLists,
     distinguished_name,
     tickets::{ClientAuthContext, Ticketer, Tickets},
 };
@@ -104,6 +105,8 @@ pub struct ServerCertificate {
     pub key: Arc<CertifiedKey>,
     /// The requirements for client certificates.
     pub context: ClientAuthContext,
+    /// The revocation lists, if the server requests a client certificate.
+    pub(crate) lists: Option<Arc<RevocationLists>>,
     /// True if targets get the complete certificate of the client.
     pub forwards_certificate: bool,
     /// The TLS configuration for handshakes with this certificate.
@@ -159,15 +162,27 @@ pub fn compile(
         return Err(vec![at("hosts", message)]);
     }
     let client = spec.client.as_ref().map(ClientVerification::compile).transpose();
-    let client = client.map_err(|error| vec![at("client.ca", error)])?;
+    let client = client.map_err(|(field, error)| vec![at(field, error)])?;
     let (context, forwards_certificate) = client
         .as_ref()
         .map_or((ClientAuthContext::NO_CLIENT, false), |it| (it.context, it.forwards_certificate));
+    let lists = client.as_ref().map(|it| it.verifier.lists.clone());
+    let tickets = tickets.for_context(client.as_ref().map_or(context, |it| it.ticket_context));
     let key = Arc::new(certified);
-    let config = server_config(key.clone(), spec.min_version, client, tickets.for_context(context));
+    let config = server_config(key.clone(), spec.min_version, client, tickets);
     let config = Arc::new(config.map_err(|error| vec![at("chain", error.to_string())])?);
     let (name, default, not_after_s) = (name.clone(), spec.default, info.not_after_s);
-    Ok(ServerCertificate { name, hosts, default, not_after_s, key, context, forwards_certificate, config })
+    Ok(ServerCertificate {
+        name,
+        hosts,
+        default,
+        not_after_s,
+        key,
+        context,
+        lists,
+        forwards_certificate,
+        config,
+    })
 }
 
 /// Reads up to `max` certificates in PEM format.

@@ -12,6 +12,7 @@ use rustls::{SignatureScheme, server::ClientHello, sign::CertifiedKey};
 
 use super::{
     certificate::ServerCertificate,
+    crl::{ClientChain, CrlInfo},
     tickets::{ClientAuthContext, Tickets},
 };
 use crate::support::Map;
@@ -143,6 +144,26 @@ impl Certificates {
         let Some(candidates) = self.for_host(host).or(self.default.as_ref()) else { return true };
         candidates.iter().any(|served| served.context == context)
             || candidates.iter().all(|served| !served.requests_client_certificate())
+    }
+
+    /// Applies the revocation lists of this host to a client from now on. Without them, a revoked client
+    /// could connect with the name of another host that has the same CAs.
+    pub(crate) fn apply_lists(&self, host: &str, chain: &ClientChain) {
+        let Some(candidates) = self.for_host(host).or(self.default.as_ref()) else { return };
+        let requesting = candidates.iter().filter(|served| served.requests_client_certificate());
+        chain.served.borrow_mut().extend(requesting.map(|served| served.name.clone()));
+    }
+
+    /// True if a list that applies to this client revokes its certificate, or one of its issuers.
+    pub fn is_revoked(&self, chain: &ClientChain) -> bool {
+        let served = chain.served.borrow();
+        let mut lists = served.iter().filter_map(|name| self.by_name.get(name)?.lists.as_deref());
+        lists.any(|lists| chain.is_revoked_by(lists))
+    }
+
+    /// Returns the revocation lists of each certificate that requests client certificates.
+    pub fn crls(&self) -> impl Iterator<Item = (&Name, &[CrlInfo])> {
+        self.by_name.iter().filter_map(|(name, served)| Some((name, served.lists.as_ref()?.info.as_slice())))
     }
 
     /// Returns how specifically a certificate matches this host, or `None` if only the default

@@ -1,16 +1,14 @@
 //! Client certificates: how they are verified, and how targets learn about them.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use ::aws_lc_rs::digest;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use model::certificate::{ClientAuth, ClientMode};
+use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
-use rustls::{
-    RootCertStore,
-    server::{WebPkiClientVerifier, danger::ClientCertVerifier},
-};
+use rustls::{RootCertStore, server::WebPkiClientVerifier};
 use rustls_pki_types::CertificateDer;
 use x509_parser::{
     extensions::GeneralName,
@@ -19,6 +17,7 @@ use x509_parser::{
 
 use super::{
     certificate::{CertificateInfo, PROVIDER, certificates},
+    crl::{CrlInfo, RevocationLists},
     distinguished_name,
     tickets::ClientAuthContext,
     verify::{ClientVerifier, Trusted},
@@ -36,13 +35,23 @@ const FINGERPRINT: HeaderName = HeaderName::from_static("x-client-cert-fingerpri
 /// The complete certificate (RFC 9440, section 2.2).
 const CLIENT_CERT: HeaderName = HeaderName::from_static("client-cert");
 
+/// The verifiers with revocation lists that are in use, by their ticket context. So a renewal, or
+/// another certificate with the same lists, does not parse them again.
+static VERIFIERS: Mutex<Vec<(ClientAuthContext, Weak<ClientVerifier>)>> = Mutex::new(Vec::new());
+
+/// The path of an invalid field within its certificate, and the message.
+type FieldError = (&'static str, String);
+
 /// How client certificates are requested and verified.
-pub(crate) struct ClientVerification {
-    pub(crate) verifier: Arc<dyn ClientCertVerifier>,
-    /// Identifies these requirements. A session can be resumed only under the same requirements.
-    pub(crate) context: ClientAuthContext,
+pub(super) struct ClientVerification {
+    pub(super) verifier: Arc<ClientVerifier>,
+    /// Identifies these requirements, without the revocation lists. So a new list ends no connection
+    /// of other clients.
+    pub(super) context: ClientAuthContext,
+    /// Identifies these requirements with the lists. A session can be resumed only under the same.
+    pub(super) ticket_context: ClientAuthContext,
     /// True if targets get the complete certificate of the client.
-    pub(crate) forwards_certificate: bool,
+    pub(super) forwards_certificate: bool,
 }
 
 impl ClientVerification {
@@ -50,36 +59,66 @@ impl ClientVerification {
     ///
     /// # Errors
     ///
-    /// Returns a message if a certificate authority is invalid.
-    pub(crate) fn compile(spec: &ClientAuth) -> Result<Self, String> {
-        let authorities = certificates(&spec.ca, ROOTS_MAX)?;
-        let mut roots = RootCertStore::empty();
-        for authority in &authorities {
-            let added = roots.add(authority.clone());
-            added.map_err(|error| format!("a certificate authority is not valid: {error}"))?;
-        }
-        let trusted = Trusted { roots: Arc::new(roots), single: authorities.into() };
-        let verifier = WebPkiClientVerifier::builder_with_provider(trusted.roots.clone(), PROVIDER.clone());
-        let verifier = match spec.mode {
-            ClientMode::Required => verifier,
-            ClientMode::Optional => verifier.allow_unauthenticated(),
-        };
-        let signed = verifier.build().map_err(|error| error.to_string())?;
-        let verifier = Arc::new(ClientVerifier { trusted, signed });
-        let mut hash = digest::Context::new(&digest::SHA256);
-        hash.update(match spec.mode {
+    /// A certificate authority or a revocation list is invalid.
+    pub(super) fn compile(spec: &ClientAuth) -> Result<Self, FieldError> {
+        let mode = match spec.mode {
             ClientMode::Required => b"required ",
             ClientMode::Optional => b"optional ",
-        });
-        hash.update(spec.ca.as_bytes());
-        let mut context = [0; 32];
-        context.copy_from_slice(hash.finish().as_ref());
-        Ok(Self {
-            verifier,
-            context: ClientAuthContext(context),
-            forwards_certificate: spec.forward_certificate,
-        })
+        };
+        let context = hash(mode, &spec.ca);
+        let (ticket_context, verifier) = if spec.crl.is_empty() {
+            (context, Arc::new(build_verifier(spec)?))
+        } else {
+            let ticket_context = hash(&context.0, &spec.crl);
+            (ticket_context, shared_verifier(spec, ticket_context)?)
+        };
+        Ok(Self { verifier, context, ticket_context, forwards_certificate: spec.forward_certificate })
     }
+}
+
+/// Returns the properties of the revocation lists in these settings, or nothing if they are invalid.
+pub fn describe_crls(spec: &ClientAuth) -> Vec<CrlInfo> {
+    ClientVerification::compile(spec).map(|client| client.verifier.lists.info.clone()).unwrap_or_default()
+}
+
+fn hash(prefix: &[u8], text: &str) -> ClientAuthContext {
+    let mut hash = digest::Context::new(&digest::SHA256);
+    hash.update(prefix);
+    hash.update(text.as_bytes());
+    let mut context = [0; 32];
+    context.copy_from_slice(hash.finish().as_ref());
+    ClientAuthContext(context)
+}
+
+fn shared_verifier(spec: &ClientAuth, id: ClientAuthContext) -> Result<Arc<ClientVerifier>, FieldError> {
+    let known = VERIFIERS.lock().iter().filter(|(of, _)| *of == id).find_map(|(_, known)| known.upgrade());
+    if let Some(known) = known {
+        return Ok(known);
+    }
+    let verifier = Arc::new(build_verifier(spec)?);
+    let mut all = VERIFIERS.lock();
+    all.retain(|(_, known)| known.strong_count() > 0);
+    all.push((id, Arc::downgrade(&verifier)));
+    Ok(verifier)
+}
+
+fn build_verifier(spec: &ClientAuth) -> Result<ClientVerifier, FieldError> {
+    let authorities = certificates(&spec.ca, ROOTS_MAX).map_err(|error| ("client.ca", error))?;
+    let mut roots = RootCertStore::empty();
+    for authority in &authorities {
+        let added = roots.add(authority.clone());
+        added.map_err(|error| ("client.ca", format!("a certificate authority is not valid: {error}")))?;
+    }
+    let trusted = Trusted { roots: Arc::new(roots), single: authorities.into() };
+    let lists = RevocationLists::read(&spec.crl, &trusted.single, &trusted.roots);
+    let lists = lists.map_err(|error| ("client.crl", error))?;
+    let verifier = WebPkiClientVerifier::builder_with_provider(trusted.roots.clone(), PROVIDER.clone());
+    let verifier = match spec.mode {
+        ClientMode::Required => verifier,
+        ClientMode::Optional => verifier.allow_unauthenticated(),
+    };
+    let signed = verifier.build().map_err(|error| ("client.ca", error.to_string()))?;
+    Ok(ClientVerifier { trusted, signed, lists: Arc::new(lists) })
 }
 
 /// The certificate of a client, signed by a certificate authority that the listener trusts.

@@ -23,7 +23,7 @@ use x509_parser::{
     prelude::{FromDer, X509Certificate},
 };
 
-use super::certificate::PROVIDER;
+use super::{certificate::PROVIDER, crl::RevocationLists};
 
 /// The certificates that an operator trusts.
 #[derive(Debug, Clone)]
@@ -153,12 +153,13 @@ impl ServerCertVerifier for ServerVerifier {
     }
 }
 
-/// Accepts a client certificate that is pinned, or signed by a trusted CA.
+/// Accepts a client certificate that is pinned, or signed by a trusted CA, unless it is revoked.
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
     pub(super) trusted: Trusted,
     /// Verifies certificates that an authority has signed.
     pub(super) signed: Arc<dyn ClientCertVerifier>,
+    pub(super) lists: Arc<RevocationLists>,
 }
 
 impl ClientCertVerifier for ClientVerifier {
@@ -180,10 +181,14 @@ impl ClientCertVerifier for ClientVerifier {
         others: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        match self.trusted.check_pinned(certificate, now) {
-            Some(checked) => checked.map(|()| ClientCertVerified::assertion()),
-            None => self.signed.verify_client_cert(certificate, others, now),
+        let verified = match self.trusted.check_pinned(certificate, now) {
+            Some(checked) => checked.map(|()| ClientCertVerified::assertion())?,
+            None => self.signed.verify_client_cert(certificate, others, now)?,
+        };
+        if self.lists.revokes(certificate) || others.iter().any(|other| self.lists.revokes(other)) {
+            return Err(CertificateError::Revoked.into());
         }
+        Ok(verified)
     }
 
     fn verify_tls12_signature(

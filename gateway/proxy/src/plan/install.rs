@@ -97,7 +97,8 @@ impl Plan {
         let has_same_callers = self.config.keys.ptr_eq(&config.keys)
             && self.config.consumers.ptr_eq(&config.consumers)
             && self.config.revocations.ptr_eq(&config.revocations)
-            && self.config.rotating_keys.ptr_eq(&config.rotating_keys);
+            && self.config.rotating_keys.ptr_eq(&config.rotating_keys)
+            && renewed.is_empty();
         next.access_version += u64::from(!has_same_callers);
         if has_removed_upstream || has_reordered_policies {
             next.install_dependents(config, &mut violations);

@@ -58,7 +58,7 @@ impl<'a> Flow<'a> {
         }
         if !self.connection.may_request(host, &self.plan.certificates) {
             // Close the connection, so that the client reconnects with a handshake for the right
-            // host.
+            // host. That handshake also tells a client that its certificate is revoked.
             self.connection.finish();
             return Err(ErrorResponse::MISDIRECTED.into());
         }

@@ -237,8 +237,9 @@ impl Flow<'_> {
         let began_ms = timer::now_ms();
         let body = self.upload.as_mut().map_or(RequestBody::Empty, Upload::take);
         // A target may answer only at the end of an upload, which can take hours.
-        let uploader = self.caller.as_ref().filter(|_| is_long(&body));
-        let uploader = uploader.map(|caller| self.services.open_stream(caller.clone()));
+        let uploader =
+            is_long(&body).then(|| self.services.open_stream(self.caller.clone(), self.connection));
+        let uploader = uploader.flatten();
         let mut request = Box::new(Request::from_parts(*head, body));
         let upgrade = if found.upgrade { requested_upgrade(&mut request, version) } else { None };
         let timeout = self.call.as_ref().and_then(|call| call.timeout);
@@ -336,7 +337,7 @@ impl Flow<'_> {
         }
         let accepted = upgrade.filter(|upgrade| upgrade.is_accepted_by(&response));
         let guards = self.hooks.take_guards();
-        let owned = self.caller.take().map(|caller| self.services.open_stream(caller));
+        let owned = self.services.open_stream(self.caller.take(), self.connection);
         let opened = accepted.and_then(|accepted| upgrade::open(*accepted, response, (lease, guards, owned)));
         let (response, tunnel) = opened.ok_or(ErrorResponse::from_target(Reason::InvalidResponse))?;
         self.tunnel = Some(tunnel);
@@ -346,9 +347,8 @@ impl Flow<'_> {
     /// Arranges for a long response to be aborted when its caller loses access.
     pub(super) fn watch_access(&mut self, body: &mut ResponseBody) {
         if is_long(body)
-            && let Some(caller) = self.caller.take()
+            && let Some(stream) = self.services.open_stream(self.caller.take(), self.connection)
         {
-            let stream = self.services.open_stream(caller);
             body.wrap(|body| OwnedBody { body, stream });
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! A request is only checked when it arrives, but a WebSocket or a stream of events can stay open for
 //! days. So each worker checks the callers of its open streams again after a change of API keys, consumers,
-//! revocations, or the cluster's keys for tokens and sessions.
+//! revocations, certificates, or the cluster's keys for tokens and sessions.
 
 use std::{
     cell::{Cell, RefCell},
@@ -15,7 +15,10 @@ use std::{
 
 use bytes::Bytes;
 use compact_str::CompactString;
-use gateway_core::message::body::{BodyError, BodyStream, ResponseBody};
+use gateway_core::{
+    message::body::{BodyError, BodyStream, ResponseBody},
+    tls::ClientChain,
+};
 use http_body::{Body, Frame, SizeHint};
 use model::Name;
 use policy::{
@@ -55,6 +58,20 @@ impl CallerId {
     }
 }
 
+/// The credentials on which an open stream depends.
+#[derive(Debug)]
+pub(super) struct Owner {
+    pub(super) caller: Option<CallerId>,
+    pub(super) chain: Option<Rc<ClientChain>>,
+}
+
+impl Owner {
+    fn has_access(&self, plan: &Plan, now_s: u64) -> bool {
+        self.caller.as_ref().is_none_or(|caller| caller.has_access(plan, now_s))
+            && !self.chain.as_ref().is_some_and(|chain| plan.certificates.is_revoked(chain))
+    }
+}
+
 /// The open streams of a worker whose callers are known.
 #[derive(Default)]
 pub(crate) struct OwnedStreams {
@@ -66,7 +83,7 @@ pub(crate) struct OwnedStreams {
 /// An open stream of a known caller.
 #[derive(Debug)]
 pub(crate) struct OwnedStream {
-    owner: CallerId,
+    owner: Owner,
     is_revoked: Cell<bool>,
     /// The task that waits for the stream.
     waker: RefCell<Option<Waker>>,
@@ -74,7 +91,7 @@ pub(crate) struct OwnedStream {
 
 impl OwnedStreams {
     /// Watches a stream until the returned value is dropped.
-    pub(super) fn open(&self, owner: CallerId, plan: &Plan, now_s: u64) -> Rc<OwnedStream> {
+    pub(super) fn open(&self, owner: Owner, plan: &Plan, now_s: u64) -> Rc<OwnedStream> {
         // The caller may have lost access before the target responded.
         let is_revoked = Cell::new(!owner.has_access(plan, now_s));
         let stream = Rc::new(OwnedStream { owner, is_revoked, waker: RefCell::default() });

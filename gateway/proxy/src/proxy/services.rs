@@ -34,7 +34,7 @@ use http::{HeaderValue, Response, header};
 use policy::{ResponseFacts, ResponseHook, host::Environment};
 use upstream::{self, client::metrics::ClientCounts, compiled::CompiledUpstream};
 
-use super::owned_streams::CallerId;
+use super::owned_streams::{CallerId, Owner};
 use crate::{
     plan::Plan,
     proxy::{
@@ -178,9 +178,15 @@ impl Services {
         pinned.clone()
     }
 
-    /// Watches a stream of this caller.
-    pub(super) fn open_stream(&self, caller: CallerId) -> Rc<OwnedStream> {
-        self.owned_streams.open(caller, &self.plan(), clock::unix_s())
+    /// Watches a stream, if it has a known caller or a client certificate.
+    pub(super) fn open_stream(
+        &self,
+        caller: Option<CallerId>,
+        connection: &Connection,
+    ) -> Option<Rc<OwnedStream>> {
+        let owner = Owner { caller, chain: connection.chain().cloned() };
+        let is_known = owner.caller.is_some() || owner.chain.is_some();
+        is_known.then(|| self.owned_streams.open(owner, &self.plan(), clock::unix_s()))
     }
 
     /// Ends the streams of callers who have lost their access.

@@ -1,13 +1,13 @@
 //! The TLS handshake with a client, using the certificate for the host that the client requests.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, rc::Rc, sync::Arc, time::Duration};
 
 use base::log_limit::LogLimit;
 use gateway_core::{
     client::{connection::Connection, watched::Watched},
     support::limits::Limit,
     tls::{
-        Handshake,
+        ClientChain, Handshake,
         certificate::{self, ServerCertificate},
         client::ClientCertificate,
     },
@@ -62,7 +62,8 @@ pub(crate) async fn accept(
             let client = leaf
                 .and_then(|leaf| ClientCertificate::from_der(leaf, served.forwards_certificate))
                 .map(Box::new);
-            connection.set_handshake(Handshake { context: served.context, client });
+            let chain = session.peer_certificates().map(|chain| Rc::new(ClientChain::new(&served, chain)));
+            connection.set_handshake(Handshake { context: served.context, client, chain });
             metrics.tls_handshakes.add(1);
             if session.handshake_kind() == Some(HandshakeKind::Resumed) {
                 metrics.tls_resumptions.add(1);

@@ -59,6 +59,7 @@ mod request_budget;
 mod resilience;
 mod responses;
 mod retries;
+mod revocation_lists;
 mod secrets;
 mod shadow;
 mod spellings;

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use base::clock;
 use gateway::CertificateInfo;
 use model::{
-    Config, Kind, Name,
+    Certificate, Config, Kind, Name,
     api::{GetRenewal, RenewCertificate, RenewalStatus},
+    certificate::ClientAuth,
     cluster::ClusterChange,
     config::StoredObject,
     orders::OrderChange,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{cluster, objects};
 use crate::{
@@ -63,7 +64,8 @@ fn describe(member: &Member, target: &Target) -> RenewalStatus {
     }
 }
 
-/// Adds fields parsed from the certificate, such as its host names and validity period.
+/// Adds fields parsed from the certificate, such as its host names and validity period. Replaces
+/// the revocation lists, which are large, with a summary.
 pub(super) fn add_facts(spec: &mut Value) {
     let Some(fields) = spec.as_object_mut() else { return };
     let chain = fields.get("chain").and_then(Value::as_str).unwrap_or_default();
@@ -72,6 +74,11 @@ pub(super) fn add_facts(spec: &mut Value) {
     {
         fields.insert("leaf".to_owned(), facts);
     }
+    let Some(client) = fields.get_mut("client").and_then(Value::as_object_mut) else { return };
+    let Some(Value::String(crl)) = client.remove("crl") else { return };
+    if let Ok(client) = serde_json::from_value::<ClientAuth>(Value::Object(client.clone())) {
+        fields.insert("crls".to_owned(), json!(gateway::describe_crls(&ClientAuth { crl, ..client })));
+    }
 }
 
 /// Removes the fields that [`add_facts`] adds. Returns `true` if the private key is missing, as it
@@ -79,7 +86,24 @@ pub(super) fn add_facts(spec: &mut Value) {
 pub(super) fn lacks_key(spec: &mut Value) -> bool {
     let Some(fields) = spec.as_object_mut() else { return false };
     fields.remove("leaf");
+    fields.remove("crls");
     !fields.contains_key("key")
+}
+
+/// Returns `true` if the stored revocation lists must be kept, because `client` does not mention them.
+/// Removes an empty `client.crl`, which asks for their removal.
+pub(super) fn lacks_crl(spec: &mut Value) -> bool {
+    let Some(client) = spec.get_mut("client").and_then(Value::as_object_mut) else { return false };
+    let is_missing = !client.contains_key("crl");
+    client.retain(|field, value| field != "crl" || value.as_str() != Some(""));
+    is_missing
+}
+
+/// Adds the revocation lists of the stored certificate. [`lacks_crl`] must be true for `spec`.
+pub(super) fn keep_crl(spec: &mut Value, stored: &Certificate) {
+    if let Some(client) = stored.client.as_ref().filter(|client| !client.crl.is_empty()) {
+        spec["client"]["crl"] = client.crl.as_str().into();
+    }
 }
 
 /// Adds a provisional certificate if an authority is to issue the real one.

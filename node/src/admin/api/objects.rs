@@ -184,12 +184,19 @@ async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteResult> {
         return Err(Refusal::invalid("write the secret as {\"value\": \"…\"}"));
     }
     let mut expect = write::expect(&call.headers, kind, &name)?;
-    if kind == Kind::Certificate && certificates::lacks_key(&mut value) {
-        // The key must belong to the revision that is replaced, which another node may have just
-        // written.
-        let stored = newest(&node, &call).await?.get(kind, &name);
-        if let Some(stored) = stored {
-            certificates::keep_key(&mut value, &stored);
+    let lacks_key = kind == Kind::Certificate && certificates::lacks_key(&mut value);
+    let lacks_crl = kind == Kind::Certificate && certificates::lacks_crl(&mut value);
+    if lacks_key || lacks_crl {
+        // The key and the lists must belong to the revision that is replaced, which another node may
+        // have just written.
+        let latest = newest(&node, &call).await?;
+        if let Some(stored) = latest.get(kind, &name) {
+            if lacks_key {
+                certificates::keep_key(&mut value, &stored);
+            }
+            if let Some(entry) = latest.certificates.get(&name).filter(|_| lacks_crl) {
+                certificates::keep_crl(&mut value, &entry.spec);
+            }
             if expect.is_empty() {
                 expect.push(Expect { kind, name: name.clone(), changed: Some(stored.changed) });
             }

@@ -1,0 +1,240 @@
+//! Certificate revocation lists (CRL, RFC 5280, section 5) for client certificates.
+//!
+//! rustls would check a certificate only in a full handshake, and only up to the first trusted CA. So
+//! the serial numbers are kept in an index, which each request can afford to search (ADR 0146).
+
+use std::{
+    cell::RefCell,
+    collections::{BTreeSet, HashSet},
+    sync::Arc,
+};
+
+use model::Name;
+use rustls::{RootCertStore, server::WebPkiClientVerifier};
+use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, pem::PemObject};
+use serde::Serialize;
+use x509_parser::{
+    oid_registry::OID_X509_EXT_DELTA_CRL_INDICATOR,
+    prelude::{CertificateRevocationList, FromDer, X509Certificate},
+    time::ASN1Time,
+};
+
+use super::{
+    certificate::{PROVIDER, ServerCertificate},
+    distinguished_name,
+};
+
+/// The maximum number of lists of a server certificate.
+const LISTS_MAX: usize = 100;
+
+/// The properties of a revocation list, in readable form.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct CrlInfo {
+    /// The CA that has signed the list, in the format of RFC 4514.
+    pub issuer: String,
+    /// The number of revoked certificates.
+    pub revoked: usize,
+    /// When the list was issued, in seconds since the Unix epoch.
+    pub this_update_s: u64,
+    /// When the list expires, in seconds since the Unix epoch. It stays in force after that.
+    pub next_update_s: u64,
+}
+
+/// The revocation lists of a server certificate.
+#[derive(Debug, Default)]
+pub(crate) struct RevocationLists {
+    /// The trusted CAs. Empty if there are no lists.
+    authorities: Vec<Authority>,
+    pub(crate) info: Vec<CrlInfo>,
+}
+
+/// A trusted CA, and the certificates that it has revoked.
+#[derive(Debug)]
+struct Authority {
+    /// The subject in DER format.
+    name: Vec<u8>,
+    key: Vec<u8>,
+    /// True if another trusted CA has the same name, so that only a signature identifies the issuer.
+    has_namesake: bool,
+    /// True if the CA itself is revoked, and with it all its certificates.
+    is_revoked: bool,
+    serials: HashSet<Box<[u8]>>,
+}
+
+/// A certificate, with the fields by which a list names it.
+#[derive(Debug)]
+struct Issued {
+    issuer: Box<[u8]>,
+    serial: Box<[u8]>,
+    der: Box<[u8]>,
+}
+
+/// The certificates that a client has presented, so that an open connection can check them again.
+#[derive(Debug)]
+pub struct ClientChain {
+    presented: Vec<Issued>,
+    /// The server certificates whose lists apply: that of the handshake, and those of the hosts that
+    /// the connection has requested.
+    pub(super) served: RefCell<BTreeSet<Name>>,
+}
+
+impl ClientChain {
+    /// Keeps the certificates that a client has presented in a handshake with `served`.
+    pub fn new(served: &ServerCertificate, presented: &[CertificateDer<'_>]) -> Self {
+        let presented = presented.iter().filter_map(|der| Issued::read(der)).collect();
+        Self { presented, served: RefCell::new(BTreeSet::from([served.name.clone()])) }
+    }
+
+    /// True if these lists revoke the client's certificate, or one of its issuers.
+    pub(super) fn is_revoked_by(&self, lists: &RevocationLists) -> bool {
+        self.presented.iter().any(|issued| lists.contains(issued))
+    }
+}
+
+impl Issued {
+    fn read(der: &[u8]) -> Option<Self> {
+        let (_, parsed) = X509Certificate::from_der(der).ok()?;
+        let (issuer, serial) = (parsed.issuer().as_raw().into(), parsed.raw_serial().into());
+        Some(Self { issuer, serial, der: der.into() })
+    }
+}
+
+impl Authority {
+    /// True if the CA has made this signature, with an algorithm that handshakes accept.
+    fn has_signed(&self, message: &[u8], signature: &[u8]) -> bool {
+        let mut algorithms = PROVIDER.signature_verification_algorithms.all.iter();
+        algorithms.any(|algorithm| algorithm.verify_signature(&self.key, message, signature).is_ok())
+    }
+
+    fn revokes(&self, issued: &Issued) -> bool {
+        if *self.name != *issued.issuer || !(self.is_revoked || self.serials.contains(&issued.serial)) {
+            return false;
+        }
+        let Ok((_, parsed)) = X509Certificate::from_der(&issued.der) else { return true };
+        // A CA often has the same serial number as the first certificate that it has issued.
+        *parsed.public_key().subject_public_key.data != *self.key
+            && (!self.has_namesake
+                || self.has_signed(parsed.tbs_certificate.as_ref(), &parsed.signature_value.data))
+    }
+}
+
+impl RevocationLists {
+    /// Reads lists in PEM format, which the CAs `trusted` must have signed. `roots` contains the same
+    /// CAs.
+    ///
+    /// # Errors
+    ///
+    /// Returns a message if `pem` is not empty and has no list, or if a list can't be used.
+    pub(super) fn read(
+        pem: &str,
+        trusted: &[CertificateDer<'_>],
+        roots: &Arc<RootCertStore>,
+    ) -> Result<Self, String> {
+        let mut lists = Self::default();
+        if pem.is_empty() {
+            return Ok(lists);
+        }
+        let all: Vec<_> = CertificateRevocationListDer::pem_slice_iter(pem.as_bytes())
+            .take(LISTS_MAX + 1)
+            .collect::<Result<_, _>>()
+            .map_err(|error| format!("is not valid PEM: {error}"))?;
+        if all.is_empty() || all.len() > LISTS_MAX {
+            return Err(format!("must have 1 to {LISTS_MAX} lists that begin with -----BEGIN X509 CRL-----"));
+        }
+        let trusted: Vec<_> =
+            trusted.iter().filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1)).collect();
+        trusted.iter().for_each(|certificate| lists.add_authority(certificate));
+        for (index, der) in all.iter().enumerate() {
+            lists.add_list(der, roots).map_err(|error| format!("list {} {error}", index + 1))?;
+        }
+        lists.mark_revoked_authorities(&trusted);
+        Ok(lists)
+    }
+
+    fn add_authority(&mut self, certificate: &X509Certificate<'_>) {
+        if self.authority_of(certificate).is_some() {
+            return;
+        }
+        let name = certificate.subject().as_raw().to_vec();
+        let mut has_namesake = false;
+        for other in self.authorities.iter_mut().filter(|other| other.name == name) {
+            (other.has_namesake, has_namesake) = (true, true);
+        }
+        let key = certificate.public_key().subject_public_key.data.to_vec();
+        self.authorities.push(Authority {
+            name,
+            key,
+            has_namesake,
+            is_revoked: false,
+            serials: HashSet::new(),
+        });
+    }
+
+    /// Returns the CA that is the subject of this certificate.
+    fn authority_of(&mut self, certificate: &X509Certificate<'_>) -> Option<&mut Authority> {
+        let (name, key) = (certificate.subject().as_raw(), &certificate.public_key().subject_public_key.data);
+        self.authorities.iter_mut().find(|authority| *authority.name == *name && *authority.key == **key)
+    }
+
+    /// Adds a list to the index.
+    fn add_list(&mut self, der: &[u8], roots: &Arc<RootCertStore>) -> Result<(), String> {
+        let Ok(([], list)) = CertificateRevocationList::from_der(der) else {
+            return Err("is not a revocation list: check it with `openssl crl -noout -text`".to_owned());
+        };
+        let issuer = distinguished_name::to_text(list.issuer());
+        if list.tbs_cert_list.find_extension(&OID_X509_EXT_DELTA_CRL_INDICATOR).is_some() {
+            return Err(format!("is a delta list: use the complete list of {issuer}"));
+        }
+        let next_update = list.next_update().ok_or("has no nextUpdate: issue it with an expiry date")?;
+        let signer = self.authorities.iter_mut().find(|authority| {
+            *authority.name == *list.issuer().as_raw()
+                && authority.has_signed(list.tbs_cert_list.as_ref(), &list.signature_value.data)
+        });
+        let Some(signer) = signer else {
+            return Err(format!(
+                "has no valid signature of a CA in client.ca (SHA-1 is not accepted). Add its issuer \
+                 {issuer} to client.ca, or replace the lists (--client-crl), or remove them (--no-client-crl)"
+            ));
+        };
+        signer.serials.extend(list.iter_revoked_certificates().map(|entry| Box::from(entry.raw_serial())));
+        let seconds = |time: ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0);
+        self.info.push(CrlInfo {
+            issuer,
+            revoked: list.tbs_cert_list.revoked_certificates.len(),
+            this_update_s: seconds(list.last_update()),
+            next_update_s: seconds(next_update),
+        });
+        // `openssl ca -gencrl` writes no extensions without `crlnumber`. rustls can't read such a list.
+        if list.extensions().is_empty() {
+            return Ok(());
+        }
+        // rustls refuses the extensions that change the meaning of a list.
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), PROVIDER.clone());
+        let checked = verifier.with_crls([CertificateRevocationListDer::from(der.to_vec())]).build();
+        checked.map(drop).map_err(|error| format!("is not supported ({error}): use a complete, direct list"))
+    }
+
+    /// Marks the trusted CAs that a list revokes, and the trusted CAs below them. Their clients need
+    /// not present them.
+    fn mark_revoked_authorities(&mut self, trusted: &[X509Certificate<'_>]) {
+        let mut valid: Vec<_> =
+            trusted.iter().filter_map(|parsed| Some((parsed, Issued::read(parsed.as_raw())?))).collect();
+        while let Some(index) = valid.iter().position(|(_, issued)| self.contains(issued)) {
+            if let Some(authority) = self.authority_of(valid.swap_remove(index).0) {
+                authority.is_revoked = true;
+            }
+        }
+    }
+
+    fn contains(&self, issued: &Issued) -> bool {
+        self.authorities.iter().any(|authority| authority.revokes(issued))
+    }
+
+    /// True if the lists revoke this certificate, or a trusted CA that has issued it.
+    pub(super) fn revokes(&self, der: &[u8]) -> bool {
+        !self.authorities.is_empty() && Issued::read(der).is_some_and(|issued| self.contains(&issued))
+    }
+}
+
+#[cfg(test)]
+mod tests;
