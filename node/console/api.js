@@ -109,10 +109,22 @@ const segment = encodeURIComponent;
 /** @returns {Promise<Api.Session | undefined>} */
 export const session = () => get("session");
 
-/** @param {string} token @returns {Promise<Api.Session>} */
-export const logIn = (token) => request("POST", "session", { headers: { authorization: `Bearer ${token}` } });
+/** @returns {Promise<Api.LoginProviders>} */
+export const loginProviders = () => get("login");
 
-export function logOut() {
+/** @param {Record<string, string>} body @returns {Promise<Api.NewLogin>} */
+export const redeemCode = (body) => request("POST", "login", { body });
+
+/** Begins a session. @param {string} token */
+export async function logIn(token) {
+  await request("POST", "session", { headers: { authorization: `Bearer ${token}` } });
+  if (!await session()) throw new Error("The browser has refused the cookie of the session.");
+}
+
+/** Ends the session, and deletes its token if that came from single sign-on. */
+export async function logOut() {
+  // Without a quorum the token stays until it expires, but this browser must still forget it.
+  await request("DELETE", "login").catch(() => undefined);
   storage()?.removeItem(SESSION_KEY);
   return request("DELETE", "session");
 }

@@ -43,6 +43,8 @@ let shown = {};
 let newest = 0;
 let timer = 0;
 let clusterLoadedAt = 0;
+/** Why single sign-on has failed. */
+let loginFailure = "";
 
 const root = () => /** @type {HTMLElement} */ (document.getElementById("console"));
 
@@ -89,7 +91,7 @@ async function load() {
   let next;
   try {
     known.session ??= await api.session();
-    if (!known.session) return await showLogin();
+    if (!known.session) return await showLogin(loginFailure);
     const cluster = loadCluster();
     // The head of the page is also up to date if the page itself fails.
     const [page] = await Promise.allSettled([loadPage(), cluster]);
@@ -117,13 +119,14 @@ async function load() {
 
 /** @param {string} [reason] */
 async function showLogin(reason) {
-  const { login } = await import("./pages/login.js");
+  const { addProviders, login } = await import("./pages/login.js");
   known.session = undefined;
   shown = {};
   document.title = "Log in – Phalanx";
   document.querySelectorAll("dialog").forEach((dialog) => dialog.close());
   update(root(), h("div", { id: "console", class: "alone" }, login(reason)));
   /** @type {HTMLElement} */ (root().querySelector("[name=token]")).focus();
+  await addProviders(reason);
 }
 
 function draw() {
@@ -138,6 +141,12 @@ function draw() {
     ? notice("bad", `No node has responded since ${time(known.offlineSince)}.`)
     : problem && notice("bad", age, sentence(problem));
   update(root(), frame({ failure, content, silent, command: page?.command(), docs: page?.docs }));
+}
+
+// An identity provider has sent the browser back.
+if (parameter("code") || parameter("error")) {
+  const { finishLogin } = await import("./parts/sso.js");
+  await finishLogin().catch((error) => loginFailure = sentence(error.message));
 }
 
 document.addEventListener("click", (event) => {
