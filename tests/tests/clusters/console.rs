@@ -8,7 +8,7 @@ use std::{
 };
 
 use phalanx_tests::{
-    Cluster, Origin, gwnode,
+    Cluster, IdentityProvider, Origin, gwnode,
     http::{self, Answer},
     until,
 };
@@ -264,6 +264,24 @@ fn guards_and_canaries_work_in_a_browser() {
     run_in_a_browser("rollouts");
 }
 
+#[test]
+#[ignore = "needs Chromium, Playwright and oidc-provider-mock: run `cargo xtask test`"]
+fn single_sign_on_works_in_a_browser() {
+    let (cluster, provider) = (Cluster::form(1), IdentityProvider::start());
+    provider.set_user("ana", &json!({"email": "ana@corp.example"}));
+    let sso = json!({
+        "issuer": provider.issuer,
+        "client": {"id": "phalanx", "secret": "idp"},
+        "grants": [{"when": "claims.sub == 'ana'", "role": "operator"}],
+    });
+    cluster.admin(0).must("PUT", "/v1/secrets/idp", &json!({"value": "any"}));
+    cluster.admin(0).must("PUT", "/v1/sso/corp?wait=all", &sso);
+    run_script(
+        "sso.py",
+        &json!({"page_of_node": format!("https://{}/console/", cluster.nodes[0].admin_tls)}),
+    );
+}
+
 /// Runs the function `steps` of `tests/browser/console.py` against a new cluster.
 fn run_in_a_browser(steps: &str) {
     let (cluster, origin) = (Cluster::form(3), Origin::start());
@@ -281,8 +299,13 @@ fn run_in_a_browser(steps: &str) {
         "origin": origin.address.to_string(),
         "pids": cluster.nodes.iter().map(|node| node.pid()).collect::<Vec<_>>(),
     });
+    run_script("console.py", &description);
+}
+
+/// Runs a script in `tests/browser`, with the description of a cluster as its argument.
+fn run_script(name: &str, description: &Value) {
     let mut python = Command::new("python3");
-    python.arg(format!("{ROOT}/tests/browser/console.py")).arg(description.to_string());
+    python.arg(format!("{ROOT}/tests/browser/{name}")).arg(description.to_string());
     let output = python.output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
