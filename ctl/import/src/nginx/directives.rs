@@ -62,7 +62,7 @@ const UNSUPPORTED: &[(Effect, &str, &str)] = &[
     (Closed, "proxy_method", "Let the target accept the client's method"),
     (Closed, "proxy_set_body proxy_pass_request_*", "Use the policy `transform`"),
     (Closed, "more_set_input_headers more_clear_input_headers", "Use `request.headers` of the route"),
-    (Closed, "ssl_crl", "Name the accepted clients in the policy `client-certificate`"),
+    (Closed, "ssl_crl", "Upload the list with `gwctl certificate set NAME --client-crl FILE`"),
     (Closed, "modsecurity SecRulesEnabled app_protect_enable", "Use the policy `waf`"),
     (Closed, "auth_jwt", "Use the policy `jwt`"),
     (Closed, "auth_ldap auth_pam auth_digest auth_gss", "Use the policy `forward-auth`"),
