@@ -381,7 +381,7 @@ export type Key = {
   pepper?: number;
 };
 
-export type Kind = "upstream" | "policy" | "group" | "consumer" | "route" | "key" | "certificate" | "tcp_route" | "secret" | "revocation" | "rotating_key" | "schema" | "rule_set" | "sink" | "requirement" | "floating_ip";
+export type Kind = "upstream" | "policy" | "group" | "consumer" | "route" | "key" | "certificate" | "tcp_route" | "secret" | "revocation" | "rotating_key" | "schema" | "rule_set" | "sink" | "requirement" | "floating_ip" | "sso";
 
 export type LimitReport = {
   cut_off: boolean;
@@ -408,6 +408,17 @@ export type LimitReportItem = {
 };
 
 export type Listener = "proxy" | "proxy-tls";
+
+export type LoginProvider = {
+  authorization_url?: string;
+  client_id: string;
+  name: string;
+  scopes: Array<string>;
+};
+
+export type LoginProviders = {
+  providers: Array<LoginProvider>;
+};
 
 export type Match = {
   headers?: Record<string, ValueMatch>;
@@ -480,6 +491,13 @@ export type NewKey = {
   lagging?: Array<NodeId>;
   revision: Revision;
   warnings?: Array<string>;
+};
+
+export type NewLogin = {
+  expires_ms: number;
+  label: string;
+  role: Role;
+  token: string;
 };
 
 export type NodeCount = {
