@@ -223,13 +223,8 @@ impl Connection {
     /// certificate of the handshake, and the client's certificate must not be revoked.
     pub fn may_request(&self, host: &str, certificates: &Certificates) -> bool {
         let Some(handshake) = self.handshake.get() else { return true };
-        if let Some(chain) = &handshake.chain {
-            certificates.apply_lists(host, chain);
-            if certificates.is_revoked(chain) {
-                return false;
-            }
-        }
-        certificates.may_serve(host, handshake.context)
+        !handshake.chain.as_ref().is_some_and(|chain| certificates.is_revoked(chain))
+            && certificates.may_serve(host, handshake.context)
     }
 
     /// Returns the listener on which the requests of this connection arrive.

@@ -12,7 +12,7 @@ use rustls::{SignatureScheme, server::ClientHello, sign::CertifiedKey};
 
 use super::{
     certificate::ServerCertificate,
-    crl::{ClientChain, CrlInfo},
+    crl::{AllLists, ClientChain, CrlInfo},
     tickets::{ClientAuthContext, Tickets},
 };
 use crate::support::Map;
@@ -49,6 +49,7 @@ pub struct Certificates {
     lost: OrdMap<String, Arc<LostHost>>,
     /// The number of certificates that request a client certificate.
     requesting: usize,
+    lists: AllLists,
 }
 
 impl Certificates {
@@ -62,6 +63,7 @@ impl Certificates {
             default: None,
             lost: OrdMap::new(),
             requesting: 0,
+            lists: AllLists::default(),
         }
     }
 
@@ -78,6 +80,9 @@ impl Certificates {
             self.default = Some(add(self.default.as_ref(), &served));
         }
         self.requesting += usize::from(served.requests_client_certificate());
+        if let Some(lists) = &served.lists {
+            self.lists.insert(lists);
+        }
         self.by_name.insert(served.name.clone(), served);
     }
 
@@ -85,6 +90,9 @@ impl Certificates {
     pub fn remove(&mut self, name: &Name) {
         let Some(served) = self.by_name.remove(name) else { return };
         self.requesting -= usize::from(served.requests_client_certificate());
+        if let Some(lists) = &served.lists {
+            self.lists.remove(lists);
+        }
         for host in &served.hosts {
             let (map, key) = self.map_for(host);
             match map.get(key).and_then(|candidates| without(candidates, name)) {
@@ -146,19 +154,10 @@ impl Certificates {
             || candidates.iter().all(|served| !served.requests_client_certificate())
     }
 
-    /// Applies the revocation lists of this host to a client from now on. Without them, a revoked client
-    /// could connect with the name of another host that has the same CAs.
-    pub(crate) fn apply_lists(&self, host: &str, chain: &ClientChain) {
-        let Some(candidates) = self.for_host(host).or(self.default.as_ref()) else { return };
-        let requesting = candidates.iter().filter(|served| served.requests_client_certificate());
-        chain.served.borrow_mut().extend(requesting.map(|served| served.name.clone()));
-    }
-
-    /// True if a list that applies to this client revokes its certificate, or one of its issuers.
+    /// True if a list of any server certificate revokes the client's certificate, or one of its
+    /// issuers. The host does not matter, because a revocation is a statement of the CA.
     pub fn is_revoked(&self, chain: &ClientChain) -> bool {
-        let served = chain.served.borrow();
-        let mut lists = served.iter().filter_map(|name| self.by_name.get(name)?.lists.as_deref());
-        lists.any(|lists| chain.is_revoked_by(lists))
+        self.lists.revokes(chain)
     }
 
     /// Returns the revocation lists of each certificate that requests client certificates.

@@ -4,28 +4,31 @@
 //! the serial numbers are kept in an index, which each request can afford to search (ADR 0146).
 
 use std::{
-    cell::RefCell,
-    collections::{BTreeSet, HashSet},
-    sync::Arc,
+    cell::Cell,
+    collections::HashSet,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
 };
 
-use model::Name;
+use imbl::OrdMap;
 use rustls::{RootCertStore, server::WebPkiClientVerifier};
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, pem::PemObject};
 use serde::Serialize;
 use x509_parser::{
-    oid_registry::OID_X509_EXT_DELTA_CRL_INDICATOR,
+    oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_X509_EXT_DELTA_CRL_INDICATOR},
     prelude::{CertificateRevocationList, FromDer, X509Certificate},
     time::ASN1Time,
 };
 
-use super::{
-    certificate::{PROVIDER, ServerCertificate},
-    distinguished_name,
-};
+use super::{certificate::PROVIDER, distinguished_name};
 
 /// The maximum number of lists of a server certificate.
 const LISTS_MAX: usize = 100;
+
+/// The next value for [`AllLists::version`].
+static NEXT_VERSION: AtomicU64 = AtomicU64::new(1);
 
 /// The properties of a revocation list, in readable form.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -48,14 +51,21 @@ pub(crate) struct RevocationLists {
     pub(crate) info: Vec<CrlInfo>,
 }
 
+/// The revocation lists of all server certificates of a Plan. Clones share their data.
+#[derive(Clone, Default)]
+pub(super) struct AllLists {
+    /// The lists by their address, each with the number of certificates that share it.
+    shared: OrdMap<usize, (Arc<RevocationLists>, usize)>,
+    /// Identifies the contents within this process. It is 0 before the first list.
+    version: u64,
+}
+
 /// A trusted CA, and the certificates that it has revoked.
 #[derive(Debug)]
 struct Authority {
     /// The subject in DER format.
     name: Vec<u8>,
     key: Vec<u8>,
-    /// True if another trusted CA has the same name, so that only a signature identifies the issuer.
-    has_namesake: bool,
     /// True if the CA itself is revoked, and with it all its certificates.
     is_revoked: bool,
     serials: HashSet<Box<[u8]>>,
@@ -73,21 +83,51 @@ struct Issued {
 #[derive(Debug)]
 pub struct ClientChain {
     presented: Vec<Issued>,
-    /// The server certificates whose lists apply: that of the handshake, and those of the hosts that
-    /// the connection has requested.
-    pub(super) served: RefCell<BTreeSet<Name>>,
+    /// The version of the lists in the last check, and whether they revoke the client.
+    verdict: Cell<(u64, bool)>,
 }
 
 impl ClientChain {
-    /// Keeps the certificates that a client has presented in a handshake with `served`.
-    pub fn new(served: &ServerCertificate, presented: &[CertificateDer<'_>]) -> Self {
+    /// Keeps the certificates that a client has presented in a handshake.
+    pub fn new(presented: &[CertificateDer<'_>]) -> Self {
         let presented = presented.iter().filter_map(|der| Issued::read(der)).collect();
-        Self { presented, served: RefCell::new(BTreeSet::from([served.name.clone()])) }
+        Self { presented, verdict: Cell::new((0, false)) }
+    }
+}
+
+impl AllLists {
+    /// Adds the lists of a server certificate.
+    pub(super) fn insert(&mut self, lists: &Arc<RevocationLists>) {
+        if lists.info.is_empty() {
+            return;
+        }
+        let address = Arc::as_ptr(lists).addr();
+        let users = self.shared.get(&address).map_or(0, |(_, users)| *users);
+        self.shared.insert(address, (lists.clone(), users + 1));
+        self.version = NEXT_VERSION.fetch_add(1, Relaxed);
     }
 
-    /// True if these lists revoke the client's certificate, or one of its issuers.
-    pub(super) fn is_revoked_by(&self, lists: &RevocationLists) -> bool {
-        self.presented.iter().any(|issued| lists.contains(issued))
+    /// Removes the lists of a server certificate, unless another one shares them.
+    pub(super) fn remove(&mut self, lists: &Arc<RevocationLists>) {
+        let address = Arc::as_ptr(lists).addr();
+        let Some((lists, users)) = self.shared.remove(&address) else { return };
+        if users > 1 {
+            self.shared.insert(address, (lists, users - 1));
+        }
+        self.version = NEXT_VERSION.fetch_add(1, Relaxed);
+    }
+
+    /// True if a list revokes the client's certificate, or one of its issuers. Only the first call for
+    /// a chain and a version searches the lists.
+    pub(super) fn revokes(&self, chain: &ClientChain) -> bool {
+        let (version, was_revoked) = chain.verdict.get();
+        if version == self.version {
+            return was_revoked;
+        }
+        let is_listed = |issued: &Issued| self.shared.values().any(|(lists, _)| lists.contains(issued));
+        let is_revoked = chain.presented.iter().any(is_listed);
+        chain.verdict.set((self.version, is_revoked));
+        is_revoked
     }
 }
 
@@ -112,8 +152,11 @@ impl Authority {
         }
         let Ok((_, parsed)) = X509Certificate::from_der(&issued.der) else { return true };
         // A CA often has the same serial number as the first certificate that it has issued.
-        *parsed.public_key().subject_public_key.data != *self.key
-            && (!self.has_namesake
+        let is_itself = *parsed.public_key().subject_public_key.data == *self.key;
+        // Only the signature tells CAs with the same name apart. A certificate in `client.ca` may have
+        // one with SHA-1, which can't be verified.
+        !is_itself
+            && (parsed.signature_algorithm.algorithm == OID_PKCS1_SHA1WITHRSA
                 || self.has_signed(parsed.tbs_certificate.as_ref(), &parsed.signature_value.data))
     }
 }
@@ -156,18 +199,8 @@ impl RevocationLists {
             return;
         }
         let name = certificate.subject().as_raw().to_vec();
-        let mut has_namesake = false;
-        for other in self.authorities.iter_mut().filter(|other| other.name == name) {
-            (other.has_namesake, has_namesake) = (true, true);
-        }
         let key = certificate.public_key().subject_public_key.data.to_vec();
-        self.authorities.push(Authority {
-            name,
-            key,
-            has_namesake,
-            is_revoked: false,
-            serials: HashSet::new(),
-        });
+        self.authorities.push(Authority { name, key, is_revoked: false, serials: HashSet::new() });
     }
 
     /// Returns the CA that is the subject of this certificate.

@@ -153,6 +153,9 @@ impl ServerCertVerifier for ServerVerifier {
     }
 }
 
+/// The maximum number of certificates that a client may present. Each can cost a signature check.
+const CLIENT_CHAIN_MAX: usize = 10;
+
 /// Accepts a client certificate that is pinned, or signed by a trusted CA, unless it is revoked.
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
@@ -181,6 +184,9 @@ impl ClientCertVerifier for ClientVerifier {
         others: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
+        if others.len() >= CLIENT_CHAIN_MAX {
+            return Err(Error::General(format!("the client sent more than {CLIENT_CHAIN_MAX} certificates")));
+        }
         let verified = match self.trusted.check_pinned(certificate, now) {
             Some(checked) => checked.map(|()| ClientCertVerified::assertion())?,
             None => self.signed.verify_client_cert(certificate, others, now)?,

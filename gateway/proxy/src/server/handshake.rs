@@ -62,7 +62,7 @@ pub(crate) async fn accept(
             let client = leaf
                 .and_then(|leaf| ClientCertificate::from_der(leaf, served.forwards_certificate))
                 .map(Box::new);
-            let chain = session.peer_certificates().map(|chain| Rc::new(ClientChain::new(&served, chain)));
+            let chain = session.peer_certificates().map(|chain| Rc::new(ClientChain::new(chain)));
             connection.set_handshake(Handshake { context: served.context, client, chain });
             metrics.tls_handshakes.add(1);
             if session.handshake_kind() == Some(HandshakeKind::Resumed) {

@@ -82,8 +82,8 @@ impl Rig {
         Arc::new(config)
     }
 
-    /// Gives `shop`, but not `blog`, a list with the first serial number.
-    async fn revoke(&self) {
+    /// Gives only this certificate a list with the first serial number.
+    async fn revoke(&self, name: &'static str) {
         let entry = RevokedCertParams {
             serial_number: SERIALS[0].into(),
             revocation_time: date_time_ymd(2000, 1, 1),
@@ -99,7 +99,7 @@ impl Rig {
             key_identifier_method: KeyIdMethod::Sha256,
         };
         let list = list.signed_by(&self.issuer).unwrap().pem().unwrap();
-        self.gateway.put(&[self.certificate("shop", &list)]).await;
+        self.gateway.put(&[self.certificate(name, &list)]).await;
     }
 }
 
@@ -135,15 +135,14 @@ async fn only_the_revoked_client_loses_its_connections_and_sessions() {
         tokio::spawn(connection);
         assert_eq!(read_response(sender.send_request(get("https://shop.example/"))).await.0.status, 204);
 
-        rig.revoke().await;
+        rig.revoke("shop").await;
         assert_eq!(ask(&mut full, "shop.example").await, open_status.to_string());
         assert_eq!(ask(&mut resumed, "blog.example").await, open_status.to_string());
         let (head, _) = read_response(sender.send_request(get("https://shop.example/"))).await;
         assert_eq!(head.status, open_status);
         assert_eq!(ask(&mut connect("shop.example").await.unwrap(), "shop.example").await, new_status);
         let mut other = connect("blog.example").await.unwrap();
-        assert_eq!(ask(&mut other, "blog.example").await, "204", "this host has no list");
-        assert_eq!(ask(&mut other, "shop.example").await, open_status.to_string());
+        assert_eq!(ask(&mut other, "blog.example").await, open_status.to_string(), "the CA is the same");
     }
 }
 
@@ -162,7 +161,8 @@ async fn only_the_stream_of_the_revoked_client_ends() {
         read_until(&mut client, "first").await.unwrap();
         streams.push((client, target));
     }
-    rig.revoke().await;
+    // The streams have never used this certificate, as after a replacement of `shop`.
+    rig.revoke("blog").await;
     assert_eq!(read_until(&mut streams[0].0, "second").await, None);
     streams[1].1.write_all(b"6\r\nsecond\r\n").await.unwrap();
     assert!(read_until(&mut streams[1].0, "second").await.is_some());

@@ -94,6 +94,35 @@ fn a_list_does_not_affect_another_ca_with_the_same_name() {
 }
 
 #[test]
+fn the_lists_of_all_certificates_apply_to_the_clients_of_their_ca() {
+    let (ca, namesake) = (Ca::new("a", 1, None), Ca::new("a", 1, None));
+    let verifier = ClientVerification::compile(&spec(&[&ca.certificate], ca.list([7]))).unwrap().verifier;
+    let [lost, other] = [&ca, &namesake].map(|ca| ClientChain::new(&[ca.client(7).der().clone()]));
+    let mut all = AllLists::default();
+    assert!(!all.revokes(&lost));
+    all.insert(&verifier.lists);
+    all.insert(&verifier.lists);
+    assert!(all.revokes(&lost) && !all.revokes(&other));
+    other.verdict.set((all.version, true));
+    assert!(all.revokes(&other), "the same version is not searched again");
+    all.remove(&verifier.lists);
+    assert!(all.revokes(&lost) && !all.revokes(&other), "one certificate still has the lists");
+    all.remove(&verifier.lists);
+    assert!(!all.revokes(&lost));
+}
+
+#[test]
+fn a_client_may_present_ten_certificates() {
+    let ca = Ca::new("a", 1, None);
+    let verifier = ClientVerification::compile(&spec(&[&ca.certificate], String::new())).unwrap().verifier;
+    for (count, is_accepted) in [(9, true), (10, false)] {
+        let others = vec![ca.client(3).der().clone(); count];
+        let verified = verifier.verify_client_cert(ca.client(2).der(), &others, UnixTime::now());
+        assert_eq!(verified.is_ok(), is_accepted, "{count}");
+    }
+}
+
+#[test]
 fn a_revoked_intermediate_or_pinned_certificate_is_refused_even_if_it_is_trusted() {
     let root = Ca::new("root", 1, None);
     let (middle, pinned) = (Ca::new("middle", 2, Some(&root)), root.client(3));
