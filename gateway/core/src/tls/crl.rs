@@ -211,9 +211,14 @@ impl RevocationLists {
 
     /// Adds a list to the index.
     fn add_list(&mut self, der: &[u8], roots: &Arc<RootCertStore>) -> Result<(), String> {
-        let Ok(([], list)) = CertificateRevocationList::from_der(der) else {
+        let Ok((rest, list)) = CertificateRevocationList::from_der(der) else {
             return Err("is not a revocation list: check it with `openssl crl -noout -text`".to_owned());
         };
+        if !rest.is_empty() {
+            return Err(
+                "is followed by more data: a DER file has one list, so use PEM for several".to_owned()
+            );
+        }
         let issuer = distinguished_name::to_text(list.issuer());
         if list.tbs_cert_list.find_extension(&OID_X509_EXT_DELTA_CRL_INDICATOR).is_some() {
             return Err(format!("is a delta list: use the complete list of {issuer}"));

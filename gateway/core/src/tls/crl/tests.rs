@@ -1,3 +1,4 @@
+use base64::{Engine, engine::general_purpose::STANDARD};
 use model::certificate::{ClientAuth, ClientMode};
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, CertificateRevocationListParams, DnType, IsCa, Issuer,
@@ -137,7 +138,10 @@ fn a_revoked_intermediate_or_pinned_certificate_is_refused_even_if_it_is_trusted
 #[test]
 fn lists_that_can_not_be_used_are_refused() {
     let (ca, namesake) = (Ca::new("a", 1, None), Ca::new("a", 1, None));
+    let der = CertificateRevocationListDer::from_pem_slice(ca.list([1]).as_bytes()).unwrap();
+    let two = STANDARD.encode(der.repeat(2));
     for (crl, expected) in [
+        (format!("-----BEGIN X509 CRL-----\n{two}\n-----END X509 CRL-----\n"), "list 1 is followed by more"),
         (ca.list([1]) + namesake.list([1]).as_str(), "list 2 has no valid signature"),
         (ca.certificate.pem(), "must have 1 to 100 lists"),
         (ca.certificate.pem().replace("CERTIFICATE", "X509 CRL"), "list 1 is not a revocation list"),
