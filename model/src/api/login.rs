@@ -57,6 +57,9 @@ pub struct LoginRequest {
     /// The `redirect_uri` of the authorization request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redirect_uri: Option<String>,
+    /// The parameter `iss` that came with the code. Send it whenever there is one (RFC 9207).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub iss: Option<String>,
 }
 
 /// Omits the fields, which are secrets.

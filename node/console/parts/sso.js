@@ -56,6 +56,8 @@ export async function finishLogin() {
     const reason = isVerified ? response.get("error_description") ?? response.get("error") : "";
     throw new Error(`The provider ${pending.sso} has refused the login. ${reason}`);
   }
-  const { token } = await api.redeemCode({ ...pending, code, redirect_uri: redirectUri() });
+  // The node refuses the code of another provider (RFC 9207).
+  const iss = response.get("iss") ?? undefined;
+  const { token } = await api.redeemCode({ ...pending, code, iss, redirect_uri: redirectUri() });
   await api.logIn(token);
 }

@@ -100,10 +100,18 @@ pub(crate) struct Endpoints {
     pub(crate) end_session: Option<Box<str>>,
     /// True if login callbacks include the `iss` parameter (RFC 9207).
     #[serde(rename = "authorization_response_iss_parameter_supported", default)]
-    pub(crate) names_issuer: bool,
+    names_issuer: bool,
     /// The supported client authentication methods.
     #[serde(rename = "token_endpoint_auth_methods_supported")]
     pub(crate) client_methods: Option<Vec<String>>,
+}
+
+impl Endpoints {
+    /// Returns true if a callback with the parameter `iss` can be from this provider, whose issuer is
+    /// `issuer`. Otherwise the provider must not get the code (RFC 9207, section 2.4).
+    pub(crate) fn accepts_callback(&self, issuer: &str, iss: Option<&str>) -> bool {
+        iss.map_or(!self.names_issuer, |iss| iss == issuer)
+    }
 }
 
 /// A form that a policy sends to a provider with POST.

@@ -24,6 +24,14 @@ const OTHER_USER: &str = "another user has started this login. Use gwctl login -
 /// The response to a URL that does not end the login.
 const STRAY: &str = "This URL does not belong to the current login, which is still waiting.";
 
+/// The parameters of a successful callback.
+#[derive(Debug, PartialEq)]
+struct Callback {
+    code: String,
+    /// The provider that has issued the code, if it says so (RFC 9207).
+    iss: Option<String>,
+}
+
 /// Lets the user log in at the provider. Returns the request that exchanges the code for a token.
 pub(super) async fn authorize(
     provider: &LoginProvider,
@@ -55,13 +63,14 @@ pub(super) async fn authorize(
         "{action}:\n\n{url}\n\nIf the browser is on another machine, it ends at a page that does not load.\n\
          Paste the URL of that page here."
     ));
-    let code = wait_for_code(listener, state, has_browser).await?;
+    let Callback { code, iss } = wait_for_code(listener, state, has_browser).await?;
     Ok(LoginRequest {
         sso: Some(provider.name.clone()),
         code: Some(code),
         verifier: Some(verifier),
         nonce: Some(nonce),
         redirect_uri: Some(redirect_uri),
+        iss,
         ..LoginRequest::default()
     })
 }
@@ -86,8 +95,8 @@ fn login_url(endpoint: &str, parameters: &[(&str, &str)]) -> Result<String, Fail
 }
 
 /// Waits until the browser requests the callback URL, or the user pastes it.
-async fn wait_for_code(listener: TcpListener, state: String, has_browser: bool) -> Result<String, Failure> {
-    let (sender, mut results) = mpsc::unbounded_channel::<Result<String, Failure>>();
+async fn wait_for_code(listener: TcpListener, state: String, has_browser: bool) -> Result<Callback, Failure> {
+    let (sender, mut results) = mpsc::unbounded_channel::<Result<Callback, Failure>>();
     let accept =
         move |url: &str| read_callback(url, &state).is_some_and(|result| sender.send(result).is_ok());
     let accept_pasted = accept.clone();
@@ -116,7 +125,7 @@ async fn wait_for_code(listener: TcpListener, state: String, has_browser: bool) 
 
 /// Returns the code or the provider's error in a callback URL (RFC 6749, section 4.1.2). Returns
 /// `None` if the URL does not belong to the login with this `state`.
-fn read_callback(url: &str, state: &str) -> Option<Result<String, Failure>> {
+fn read_callback(url: &str, state: &str) -> Option<Result<Callback, Failure>> {
     let (_, query) =
         url.split('#').next()?.split_once('?').filter(|(path, _)| path.ends_with("/callback"))?;
     let parameter = |name: &str| {
@@ -131,7 +140,7 @@ fn read_callback(url: &str, state: &str) -> Option<Result<String, Failure>> {
                 Failure::unauthenticated(format!("the identity provider refused the login: {error}"));
             Some(Err(Failure { lines: parameter("error_description").into_iter().collect(), ..failure }))
         }
-        (Some(_), None) => parameter("code").map(Ok),
+        (Some(_), None) => parameter("code").map(|code| Ok(Callback { code, iss: parameter("iss") })),
         (None, None) => None,
     }
 }
@@ -161,8 +170,14 @@ mod tests {
     #[test]
     fn a_code_needs_the_state_of_the_login() {
         let read = |url: &str| read_callback(url, "s");
-        assert_eq!(read("/callback?session_state=x&code=a%2Fb&state=s"), Some(Ok("a/b".to_owned())));
-        assert_eq!(read("http://127.0.0.1:1/callback?state=s&code=a#_=_"), Some(Ok("a".to_owned())));
+        let callback =
+            |code: &str, iss: Option<&str>| Callback { code: code.to_owned(), iss: iss.map(str::to_owned) };
+        assert_eq!(
+            read("/callback?code=a&state=s&iss=https%3A%2F%2Fidp"),
+            Some(Ok(callback("a", Some("https://idp"))))
+        );
+        assert_eq!(read("/callback?session_state=x&code=a%2Fb&state=s"), Some(Ok(callback("a/b", None))));
+        assert_eq!(read("http://127.0.0.1:1/callback?state=s&code=a#_=_"), Some(Ok(callback("a", None))));
         for query in ["code=a", "code=a&state=", "code=a&state=t", "error=a&state=t", "state=s"] {
             assert_eq!(read(&format!("/callback?{query}")), None, "{query}");
         }

@@ -49,6 +49,8 @@ pub enum Proof {
         nonce: String,
         /// The `redirect_uri` of the authorization request.
         redirect_uri: String,
+        /// The parameter `iss` that came with the code (RFC 9207).
+        iss: Option<String>,
     },
 }
 

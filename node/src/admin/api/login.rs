@@ -93,11 +93,11 @@ async fn log_out(node: Arc<Node>, call: Call<LogOut>) -> Answer<()> {
 }
 
 fn read_proof(request: LoginRequest) -> Result<Proof, Refusal> {
-    let LoginRequest { sso, jwt, code, verifier, nonce, redirect_uri } = request;
+    let LoginRequest { sso, jwt, code, verifier, nonce, redirect_uri, iss } = request;
     match (sso, jwt, code, verifier, nonce, redirect_uri) {
         (sso, Some(jwt), None, None, None, None) => Ok(Proof::Jwt { sso, jwt }),
         (Some(sso), None, Some(code), Some(verifier), Some(nonce), Some(redirect_uri)) => {
-            Ok(Proof::Code { sso, code, verifier, nonce, redirect_uri })
+            Ok(Proof::Code { sso, code, verifier, nonce, redirect_uri, iss })
         }
         _ => Err(Refusal::invalid("send either jwt, or sso with code, verifier, nonce and redirect_uri")),
     }

@@ -19,7 +19,10 @@ async fn start_provider(key: &Ed25519KeyPair) -> String {
     let issuer = format!("http://{}", listener.local_addr().unwrap());
     let x = URL_SAFE_NO_PAD.encode(key.public_key().as_ref());
     let keys = json!([{"kty": "OKP", "crv": "Ed25519", "kid": "k", "x": x}]);
-    let body = json!({"issuer": issuer, "jwks_uri": issuer, "authorization_endpoint": issuer, "keys": keys});
+    let body = json!({
+        "issuer": issuer, "jwks_uri": issuer, "authorization_endpoint": issuer, "keys": keys,
+        "authorization_response_iss_parameter_supported": true,
+    });
     let body = body.to_string();
     let response =
         format!("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}", body.len());
@@ -65,6 +68,20 @@ async fn invalid_objects_are_refused(data: &Path, sso: &Value) {
     assert_eq!(ask(data, Method::GET, "/v1/sso", &viewer, Value::Null).await.unwrap().0, 403);
 }
 
+async fn codes_go_only_to_their_provider(data: &Path, issuer: &str) {
+    let redeem = |sso: &str, iss: Option<&str>| {
+        let mut body = json!({"sso": sso, "code": "c", "verifier": "v", "nonce": "n", "redirect_uri": "r"});
+        if let Some(iss) = iss {
+            body["iss"] = json!(iss);
+        }
+        send(data, Method::POST, "/v1/login", body)
+    };
+    assert_eq!(redeem("ci", Some("https://other.example")).await.0, 401);
+    assert_eq!(redeem("ci", None).await.0, 401);
+    // This code passes the check, but the provider has no token endpoint.
+    assert_eq!(redeem("ci", Some(issuer)).await.0, 503);
+}
+
 pub(super) async fn only_valid_proofs_get_tokens(data: &Path) {
     let [key, other_key] = [(); 2].map(|()| Ed25519KeyPair::generate().unwrap());
     let issuer = start_provider(&key).await;
@@ -107,6 +124,7 @@ pub(super) async fn only_valid_proofs_get_tokens(data: &Path) {
     assert_eq!(count(data, "/v1/tokens").await, tokens + 100);
     let (_, listed) = send(data, Method::GET, "/v1/login", Value::Null).await;
     assert_eq!(listed["providers"][0]["authorization_url"], issuer);
+    codes_go_only_to_their_provider(data, &issuer).await;
     assert_eq!(send(data, Method::DELETE, "/v1/sso/ci?wait=all", Value::Null).await.0, 200);
     assert_eq!(count(data, "/v1/tokens").await, tokens);
 }

@@ -30,6 +30,13 @@ const DISCOVERY_WAIT: Duration = Duration::from_secs(2);
 /// The code and the text of a failed login.
 type Failure = (Code, String);
 
+/// A code, with what a client knows about its origin.
+struct Callback<'a> {
+    code: AuthorizationCode<'a>,
+    nonce: &'a str,
+    iss: Option<&'a str>,
+}
+
 /// Checks the logins of admins.
 pub(super) struct AdminLogins {
     providers: Arc<Providers>,
@@ -196,10 +203,10 @@ impl AdminLogins {
         &self,
         config: &Config,
         name: &Name,
-        code: AuthorizationCode<'_>,
-        nonce: &str,
+        callback: Callback<'_>,
         client: Option<IpAddr>,
     ) -> Result<Verified, Failure> {
+        let Callback { code, nonce, iss } = callback;
         let unknown = || refused("there is no such sso for people: GET /v1/login lists them");
         let sso = &*config.sso.get(name).ok_or_else(unknown)?.spec;
         let own = sso.client.as_ref().ok_or_else(unknown)?;
@@ -210,8 +217,13 @@ impl AdminLogins {
         let provider = self.providers.watch(source(sso));
         let (expected, scopes) = (expected(sso, std::slice::from_ref(&own.id)), sso.scopes.join(" "));
         let party = RelyingParty { scopes: &scopes, ..self.party(name, &provider, &expected) };
-        let endpoints = self.endpoints(&provider, client).await;
-        let url = endpoints.and_then(|all| all.token.clone()).ok_or_else(unavailable)?;
+        let endpoints = self.endpoints(&provider, client).await.ok_or_else(unavailable)?;
+        if !endpoints.accepts_callback(&sso.issuer, iss) {
+            return Err(refused(
+                "iss is missing or names another provider than this sso: tell an admin of the cluster",
+            ));
+        }
+        let url = endpoints.token.clone().ok_or_else(unavailable)?;
         let response = party.send_code(url, &credentials, &code, client).await.ok();
         let grant = party.read_tokens(response.as_ref(), Some(nonce), client).await.map_err(grant_failure)?;
         verified(name, sso, &all_claims(&grant)?)
@@ -246,9 +258,9 @@ impl SingleSignOn for AdminLogins {
     ) -> BoxFuture<'a, Result<Verified, Failure>> {
         match proof {
             Proof::Jwt { sso, jwt } => self.verify_jwt(config, sso.as_ref(), jwt, client).boxed(),
-            Proof::Code { sso, code, verifier, nonce, redirect_uri } => {
+            Proof::Code { sso, code, verifier, nonce, redirect_uri, iss } => {
                 let code = AuthorizationCode { code, redirect_uri, verifier };
-                self.verify_code(config, sso, code, nonce, client).boxed()
+                self.verify_code(config, sso, Callback { code, nonce, iss: iss.as_deref() }, client).boxed()
             }
         }
     }

@@ -65,11 +65,7 @@ impl Login {
             return Err(page::failed(&text, &state.to.short));
         }
         self.with_endpoints(exchange, move |login, exchange, endpoints| {
-            // RFC 9207, section 2.4.
-            let is_right = match &issuer {
-                Some(issuer) => **issuer == *login.expected.issuer,
-                None => !endpoints.names_issuer,
-            };
+            let is_right = endpoints.accepts_callback(&login.expected.issuer, issuer.as_deref());
             let (true, Some(code)) = (is_right, &code) else {
                 return Err(page::failed("The answer is not from the identity provider.", &state.to.short));
             };
