@@ -15,16 +15,18 @@ pub trait SingleSignOn: Send + Sync {
     fn authorization_url<'a>(&'a self, sso: &'a Sso, client: Option<IpAddr>)
     -> BoxFuture<'a, Option<String>>;
 
-    /// Checks a proof, and evaluates the grants.
+    /// Checks a proof, and evaluates the grants. Calls `admit_code` just before a code goes to a provider.
     ///
     /// # Errors
     /// [`Code::Unauthenticated`] if the proof is refused, and [`Code::Unavailable`] if the provider
-    /// fails. The text is for unauthenticated clients and the audit log, so it repeats no input.
+    /// fails. [`Code::Exhausted`] if `admit_code` returns false. The text is for unauthenticated
+    /// clients and the audit log, so it repeats no input.
     fn verify<'a>(
         &'a self,
         config: &'a Config,
         proof: &'a Proof,
         client: Option<IpAddr>,
+        admit_code: &'a (dyn Fn() -> bool + Sync),
     ) -> BoxFuture<'a, Result<Verified, (Code, String)>>;
 }
 

@@ -58,20 +58,22 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
     let (member, proof) = (node.member()?, read_proof(body)?);
     check_still_allowed(&member, &call)?;
     let is_person = matches!(proof, Proof::Code { .. });
-    if is_person && !node.logins.codes.admit(address(&call).map(network), Instant::now()) {
-        return Err(too_many());
-    }
+    let client = address(&call);
+    let admit_code = || node.logins.codes.admit(client.map(network), Instant::now());
     let config = node.config.borrow().clone();
-    let verified = single_sign_on(&node)?.verify(&config, &proof, address(&call)).await;
-    let Verified { sso, who, role } =
-        verified.map_err(|(code, text)| refuse(&node, &call, None, code, text))?;
+    let verified = single_sign_on(&node)?.verify(&config, &proof, client, &admit_code).await;
+    let Verified { sso, who, role } = verified.map_err(|(code, text)| match code {
+        Code::Exhausted => Refusal::from_code(code, text),
+        _ => refuse(&node, &call, None, code, text),
+    })?;
     let label = label(&sso, &who);
     let Some((entry, role)) = config.sso.get(&sso).zip(role) else {
         let text = format!("no grant of the sso {sso} is true for {label}: ask an admin of the cluster");
         return Err(refuse(&node, &call, Some(&label), Code::Denied, text));
     };
-    if !node.logins.tokens.admit(label.clone(), Instant::now()) {
-        return Err(too_many());
+    if !node.logins.admit_token(&label, &proof, Instant::now()) {
+        let text = "there are too many logins, or too many with this JWT: try again in a minute";
+        return Err(Refusal::from_code(Code::Exhausted, text));
     }
     let lifetime = entry.spec.lifetime.unwrap_or(if is_person { PERSON_LIFETIME } else { PIPELINE_LIFETIME });
     let (token, expires_ms) = (tokens::Admin::generate(), clock::unix_ms() + clock::millis(lifetime));
@@ -101,10 +103,6 @@ fn read_proof(request: LoginRequest) -> Result<Proof, Refusal> {
         }
         _ => Err(Refusal::invalid("send either jwt, or sso with code, verifier, nonce and redirect_uri")),
     }
-}
-
-fn too_many() -> Refusal {
-    Refusal::from_code(Code::Exhausted, "there are too many logins: try again in a minute")
 }
 
 /// Records a failed login in the memory of this node, and returns the response.

@@ -78,6 +78,10 @@ async fn codes_go_only_to_their_provider(data: &Path, issuer: &str) {
     };
     assert_eq!(redeem("ci", Some("https://other.example")).await.0, 401);
     assert_eq!(redeem("ci", None).await.0, 401);
+    // Codes that reach no provider don't count for the limit of 120.
+    for _ in 0..121 {
+        assert_eq!(redeem("nope", None).await.0, 401);
+    }
     // This code passes the check, but the provider has no token endpoint.
     assert_eq!(redeem("ci", Some(issuer)).await.0, 503);
 }
@@ -117,8 +121,8 @@ pub(super) async fn only_valid_proofs_get_tokens(data: &Path) {
     assert_eq!(count(data, "/v1/audit/refused").await, refused + attempts.len());
 
     let tokens = count(data, "/v1/tokens").await;
-    for _ in 0..101 {
-        let (_, login) = log_in(sign(&key, "EdDSA", &claims)).await;
+    for number in 0..101 {
+        let (_, login) = log_in(with("jti", json!(number.to_string()))).await;
         assert_eq!((&login["label"], &login["role"]), (&json!("ci:job%0A1"), &json!("operator")), "{login}");
     }
     assert_eq!(count(data, "/v1/tokens").await, tokens + 100);

@@ -205,6 +205,7 @@ impl AdminLogins {
         name: &Name,
         callback: Callback<'_>,
         client: Option<IpAddr>,
+        admit_code: &(dyn Fn() -> bool + Sync),
     ) -> Result<Verified, Failure> {
         let Callback { code, nonce, iss } = callback;
         let unknown = || refused("there is no such sso for people: GET /v1/login lists them");
@@ -224,6 +225,9 @@ impl AdminLogins {
             ));
         }
         let url = endpoints.token.clone().ok_or_else(unavailable)?;
+        if !admit_code() {
+            return Err((Code::Exhausted, "there are too many logins: try again in a minute".to_owned()));
+        }
         let response = party.send_code(url, &credentials, &code, client).await.ok();
         let grant = party.read_tokens(response.as_ref(), Some(nonce), client).await.map_err(grant_failure)?;
         verified(name, sso, &all_claims(&grant)?)
@@ -255,12 +259,20 @@ impl SingleSignOn for AdminLogins {
         config: &'a Config,
         proof: &'a Proof,
         client: Option<IpAddr>,
+        admit_code: &'a (dyn Fn() -> bool + Sync),
     ) -> BoxFuture<'a, Result<Verified, Failure>> {
         match proof {
             Proof::Jwt { sso, jwt } => self.verify_jwt(config, sso.as_ref(), jwt, client).boxed(),
             Proof::Code { sso, code, verifier, nonce, redirect_uri, iss } => {
                 let code = AuthorizationCode { code, redirect_uri, verifier };
-                self.verify_code(config, sso, Callback { code, nonce, iss: iss.as_deref() }, client).boxed()
+                self.verify_code(
+                    config,
+                    sso,
+                    Callback { code, nonce, iss: iss.as_deref() },
+                    client,
+                    admit_code,
+                )
+                .boxed()
             }
         }
     }
