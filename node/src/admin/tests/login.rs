@@ -54,6 +54,7 @@ async fn count(data: &Path, path: &str) -> usize {
 async fn invalid_objects_are_refused(data: &Path, sso: &Value) {
     for (field, value) in [
         ("issuer", json!("http://idp.example")),
+        ("audience", json!(["prod", "people"])),
         ("lifetime", json!("25h")),
         ("scopes", json!(["email"])),
         ("grants", json!([{"when": "request.path == '/'", "role": "admin"}])),

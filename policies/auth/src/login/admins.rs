@@ -60,6 +60,11 @@ pub(super) fn check(name: &Name, sso: &Sso, violations: &mut Violations) {
     if sso.audience.iter().any(String::is_empty) {
         violations.add(path("audience"), "has an empty value: write `aud` of the tokens".to_owned());
     }
+    if sso.client.as_ref().is_some_and(|client| sso.audience.contains(&client.id)) {
+        let message = "has the id of client, so an ID token of a person could log in without PKCE and nonce: \
+                       give pipelines another audience";
+        violations.add(path("audience"), message.to_owned());
+    }
     if let Some(Err(error)) = sso.tls.as_ref().and_then(|tls| tls.ca.as_deref()).map(read_trusted) {
         violations.add(path("tls.ca"), error);
     }
@@ -300,6 +305,17 @@ mod tests {
         ] {
             assert_eq!(who(&claims(&given)).as_deref(), name, "{given}");
         }
+    }
+
+    /// The grant is that of `docs/recipes/admin-sso.md`.
+    #[test]
+    fn a_grant_can_accept_one_group_or_a_list() {
+        let when = "claims.groups == 'platform' || 'platform' in claims.groups";
+        let sso = json!({"issuer": "https://idp", "grants": [{"when": when, "role": "admin"}]});
+        let sso: Sso = serde_json::from_value(sso).unwrap();
+        let groups = [json!("platform"), json!(["a", "platform"]), json!("ex-platform"), json!(["a"])];
+        let granted = groups.map(|groups| role(&sso, &claims(&json!({"groups": groups}))).is_some());
+        assert_eq!(granted, [true, true, false, false]);
     }
 
     #[test]
