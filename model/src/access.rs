@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::{Config, Consumer, Kind, Name, Op, Policy, cluster::Login, expressions::SECRET_CALL};
+use crate::{
+    Certificate, Config, Consumer, Kind, Name, Op, Policy, cluster::Login, expressions::SECRET_CALL,
+};
 
 impl Config {
     /// True if the `sso` of a login exists, and has not changed since.
@@ -40,6 +42,10 @@ impl Config {
             Op::Put { kind: Kind::Policy, name, doc } => {
                 let both = self.policies.get(name).zip(serde_json::from_slice::<Policy>(doc).ok());
                 both.is_some_and(|(old, new)| only_denies_more(Policy::clone(&old.spec), new))
+            }
+            Op::Put { kind: Kind::Certificate, name, doc } => {
+                let both = self.certificates.get(name).zip(serde_json::from_slice::<Certificate>(doc).ok());
+                both.is_some_and(|(old, new)| only_sets_lists(&old.spec, new))
             }
             _ => false,
         }
@@ -81,6 +87,15 @@ fn only_denies_more(mut old: Policy, mut new: Policy) -> bool {
     let (before, after) = (take(&mut old), take(&mut new));
     let adds_secret = after.iter().any(|entry| entry.contains(SECRET_CALL) && !before.contains(entry));
     old == new && !new.is_shadow() && !after.is_empty() && !adds_secret && is_subset(&before, &after)
+}
+
+/// True if only the revocation lists change, and are not removed. The serial numbers are not compared,
+/// so an older list of the CA passes too.
+fn only_sets_lists(old: &Certificate, mut new: Certificate) -> bool {
+    let (Some(before), Some(after)) = (&old.client, &mut new.client) else { return false };
+    let has_lists = !after.crl.is_empty();
+    after.crl.clone_from(&before.crl);
+    has_lists && *old == new
 }
 
 fn is_subset<T: Ord>(part: &[T], whole: &[T]) -> bool {
@@ -139,6 +154,20 @@ mod tests {
             assert!(!config.only_revokes_access(&op, 99), "{op:?}");
         }
         assert!(config.only_revokes_access(&delete(Kind::Revocation, "a"), 100));
+    }
+
+    #[test]
+    fn a_certificate_revokes_access_if_it_only_gets_revocation_lists() {
+        let old = r#"{"chain":"c","key":"k","client":{"ca":"a","crl":"old"}}"#;
+        let mut config = Config::default();
+        config.apply(&Change { base: config.revision, ops: vec![put(Kind::Certificate, "a", old)] });
+        let new = old.replace("old", "new");
+        assert!(config.only_revokes_access(&put(Kind::Certificate, "a", &new), 0));
+        assert!(!config.only_revokes_access(&put(Kind::Certificate, "b", &new), 0));
+        for (from, to) in [("new", ""), (r#""a""#, r#""b""#), (r#""k""#, r#""l""#), ("client", "other")] {
+            let doc = new.replace(from, to);
+            assert!(!config.only_revokes_access(&put(Kind::Certificate, "a", &doc), 0), "{doc}");
+        }
     }
 
     #[test]

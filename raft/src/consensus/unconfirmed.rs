@@ -29,9 +29,9 @@ const FAILURE_BACKOFF: Duration = Duration::from_secs(10);
 /// The time limit for one attempt.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Checks that an edit is allowed while a change is open. Operators can still revoke keys, tokens and
-/// sessions. They can also disable consumers and issue keys, unless the open change has touched the
-/// consumer. Any other edit could make the revert invalid.
+/// Checks that an edit is allowed while a change is open. Operators can still revoke keys, tokens,
+/// sessions and client certificates. They can also disable consumers and issue keys, unless the open
+/// change has touched the consumer. Any other edit could make the revert invalid.
 pub(crate) fn check_edit(waiting: &PendingConfirmation, edit: &Edit, config: &Config) -> Result<(), Error> {
     let Unconfirmed { revision, author, guard, .. } = &waiting.change;
     let is_untouched =
@@ -41,6 +41,8 @@ pub(crate) fn check_edit(waiting: &PendingConfirmation, edit: &Edit, config: &Co
             matches!(kind, Kind::Key | Kind::Revocation | Kind::RotatingKey | Kind::Sso)
         }
         Op::Put { kind: Kind::Consumer, name, .. } => is_untouched(name) && config.only_revokes_access(op, 0),
+        // Certificates have no history, so an open change contains none.
+        Op::Put { kind: Kind::Certificate, .. } => config.only_revokes_access(op, 0),
         Op::Put { kind: Kind::Key, doc, .. } => {
             serde_json::from_slice::<Key>(doc).is_ok_and(|key| is_untouched(&key.consumer))
         }
@@ -184,6 +186,9 @@ mod tests {
     #[tokio::test]
     async fn an_open_change_allows_only_edits_that_keep_its_revert_valid() {
         let mut config = Config::default();
+        let certificate = |crl: &str| {
+            put(Kind::Certificate, "c", &json!({"chain": "", "key": "", "client": {"ca": "", "crl": crl}}))
+        };
         for consumer in ["old", "new"] {
             config.apply(&Change {
                 base: config.revision,
@@ -191,6 +196,7 @@ mod tests {
             });
         }
         let (revision, within_ms) = (config.revision, Some(60_000));
+        config.apply(&Change { base: revision, ops: vec![certificate("old")] });
         let change = Unconfirmed { revision, author: "ana".into(), at_ms: 0, within_ms, guard: None };
         let waiting = PendingConfirmation::from_now(change);
         let empty = |kind| put(kind, "old", &json!({}));
@@ -206,10 +212,11 @@ mod tests {
         let check = |edit: Edit| check_edit(&waiting, &edit, &config);
         let is_possible = |ops| check(Edit { ops, ..Edit::default() }).is_ok();
         assert!(is_possible(vec![delete(Kind::Key), empty(Kind::Revocation), empty(Kind::RotatingKey)]));
-        assert!(is_possible(vec![disable("old"), issue("old")]));
+        assert!(is_possible(vec![disable("old"), issue("old"), certificate("new")]));
         for op in [
             disable("new"),
             issue("new"),
+            certificate(""),
             empty(Kind::Consumer),
             empty(Kind::Route),
             delete(Kind::Secret),
