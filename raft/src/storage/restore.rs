@@ -112,8 +112,8 @@ impl RestoreSource {
 
     /// Writes the state of the new cluster to `dir`, durably. The new cluster has the
     /// config, CA and admin tokens of the old one, the next epoch, a higher revision, `node` as its
-    /// only member, and a gossip key that the old members don't know. Join tokens are not kept.
-    /// Returns the revision.
+    /// only member, and a gossip key that the old members don't know. Join tokens and the tokens
+    /// of logins are not kept. Returns the revision.
     ///
     /// # Errors
     /// [`Error::Io`] if the directory can't be written.
@@ -137,6 +137,8 @@ impl RestoreSource {
         cluster.leaving.clear();
         cluster.evicted.clear();
         cluster.join_tokens.clear();
+        // The backup may predate a logout, or the deletion of an `sso`.
+        cluster.logins.retain(|_| false);
         // The freeze was meant for the old cluster, for example while this backup was made.
         cluster.freeze = None;
         cluster.gossip_keys = vec![gossip_key];

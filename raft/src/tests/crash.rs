@@ -11,7 +11,7 @@ use futures::stream;
 use journal::encryption::Cipher;
 use model::{
     Change, Kind, Name, NodeId, Op, Outcome, Purge, Revision,
-    cluster::{AdminToken, ClusterChange, Founding, GossipKey, Node, Role, Secret},
+    cluster::{AdminToken, ClusterChange, Founding, GossipKey, Login, Node, Role, Secret},
     usage::{NodeProcess, QuotaUsage},
 };
 use openraft::{
@@ -302,6 +302,28 @@ async fn uncommitted_entries_are_salvaged_into_a_new_epoch() {
     assert_eq!(cluster.nodes.keys().copied().collect::<Vec<_>>(), [id]);
     // The new cluster doesn't vote in terms of the old one.
     assert_eq!(restored.log.read_vote().await.unwrap(), Some(Vote::new(1, id.0)));
+}
+
+#[tokio::test]
+async fn a_restore_keeps_admin_tokens_but_no_logins() {
+    let (dir, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (sso, doc) = (Name::new("corp").unwrap(), r#"{"issuer":"https://idp","grants":[]}"#);
+    let put_sso = Op::Put { kind: Kind::Sso, name: sso.clone(), doc: Arc::from(doc.as_bytes()) };
+    let token =
+        AdminToken { digest: "e".into(), role: Role::Admin, label: "ana".into(), expires_at_ms: None };
+    let login = Login { token, sso, sso_changed: Revision(1), number: 0 };
+    let log_in = Command::Cluster(ClusterChange::LogIn { id: "b".into(), login });
+    let mut storage = Storage::open(dir.path()).unwrap();
+    write(&mut storage, vec![form(1), change(2, 0, None, put_sso), entry(3, None, log_in)]).await;
+    drop(storage);
+    let remains = crate::RestoreSource::from_data_dir(dir.path()).unwrap();
+    assert!(remains.cluster().logins.get("b").is_some());
+    let node = remains.cluster().nodes[&NodeId(1)].clone();
+    let key = GossipKey { id: 9, secret: Secret("cd".repeat(32)) };
+    remains.found(new.path(), node, key).await.unwrap();
+    let restored = reopen(new.path()).await.unwrap();
+    let cluster = restored.cluster().borrow().clone();
+    assert!(cluster.admin_tokens.contains_key("a") && cluster.logins.get("b").is_none());
 }
 
 #[tokio::test]
