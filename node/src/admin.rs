@@ -165,7 +165,7 @@ async fn route(
     let is_open = operation.role.is_none();
     // A body of unknown length is assumed to have the maximum size.
     let length = body.size_hint().upper().and_then(|length| usize::try_from(length).ok());
-    let bytes_max = operation.body_bytes_max;
+    let bytes_max = operation.body_bytes_max_at(request.uri().path());
     let _memory = match length {
         _ if is_open => None,
         Some(0) => None,

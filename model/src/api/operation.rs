@@ -10,6 +10,9 @@ use serde_json::Value;
 
 use crate::{Violation, cluster::Role, document};
 
+/// The usual maximum size of the body of a `POST` or `PUT`, in bytes.
+const BODY_BYTES_MAX: usize = 1 << 20;
+
 /// An operation of the admin API. The fields of the type are its parameters: path parameters if the
 /// path names them, and query parameters otherwise. Declare it with [`crate::operations`].
 pub trait Operation: Serialize + DeserializeOwned + JsonSchema + Send + Sync + 'static {
@@ -129,7 +132,11 @@ impl Declaration {
             media_type: "application/json",
             other_media_type: None,
             common: if method == Method::GET || access == Access::Public { &[] } else { &["timeout"] },
-            body_bytes_max: if matches!(method, Method::POST | Method::PUT) { 1 << 20 } else { 4 << 10 },
+            body_bytes_max: if matches!(method, Method::POST | Method::PUT) {
+                BODY_BYTES_MAX
+            } else {
+                4 << 10
+            },
             has_document: false,
             takes_if_match: false,
             creates_secret: false,
@@ -138,6 +145,15 @@ impl Declaration {
             works_when_removed: false,
             method,
         }
+    }
+
+    /// Returns the maximum size of the body of a request for this path, in bytes. One operation writes
+    /// all kinds of objects, but only certificates need its limit, for their revocation lists.
+    pub fn body_bytes_max_at(&self, path: &str) -> usize {
+        if self.path == "/v1/{kind}/{name}" && !path.starts_with("/v1/certificates/") {
+            return self.body_bytes_max.min(BODY_BYTES_MAX);
+        }
+        self.body_bytes_max
     }
 }
 

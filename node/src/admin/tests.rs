@@ -238,6 +238,10 @@ async fn a_node_is_formed_and_configured_over_its_socket() {
     );
 
     let long = json!({"document": "x".repeat(2 << 20)});
+    for (path, is_too_large) in [("/v1/routes/a", true), ("/v1/certificates/a", false)] {
+        let status = ask(&data, Method::PUT, path, &[], long.clone()).await.unwrap().0;
+        assert_eq!(status == StatusCode::PAYLOAD_TOO_LARGE, is_too_large, "{path}");
+    }
     let too_large = ask(&data, Method::POST, "/v1/explain", &[], long).await.unwrap();
     assert_eq!(too_large.0, StatusCode::PAYLOAD_TOO_LARGE);
     let wrong = ask(&data, Method::DELETE, "/v1/cluster", &[], Value::Null).await.unwrap();
