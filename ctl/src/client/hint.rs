@@ -60,6 +60,10 @@ pub(super) fn unreachable(reasons: &[String], is_local: bool) -> Failure {
              DIR/admin.sock cluster ca > FILE",
         );
     }
+    if says(&["not valid for name"]) {
+        return failure
+            .hint("use an address that the node advertises, or set this name in its admin_advertise");
+    }
     // These messages already explain what to change.
     if says(&[NO_ADMIN_PORT, "certificate"]) {
         return failure;
@@ -103,7 +107,7 @@ mod tests {
             unreachable(&[reason.to_owned()], is_local).hint.unwrap_or_default()
         };
         assert_eq!(hint(&format!("a:1: {NO_ADMIN_PORT}"), false), "");
-        assert_eq!(hint("a:1: invalid peer certificate: certificate not valid for name \"b\"", false), "");
+        assert!(hint("a:1: certificate not valid for name \"b\"", false).contains("admin_advertise"));
         assert!(hint("a:1: invalid peer certificate: UnknownIssuer", false).contains("context trust"));
         assert!(hint("a:1: Connection refused", false).contains("--address"));
         assert!(hint("admin.sock: Permission denied", true).contains("the user"));
