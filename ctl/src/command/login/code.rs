@@ -39,7 +39,8 @@ pub(super) async fn authorize(
 ) -> Result<LoginRequest, Failure> {
     let endpoint = provider.authorization_url.as_deref().ok_or_else(|| {
         Failure::unavailable(format!("the node can't reach the identity provider {}", provider.name))
-            .hint("the node's log has the reason. Existing tokens and the local socket still work")
+            .hint("see the node's log, and check that the provider's discovery document has an authorization_endpoint. \
+                 Existing tokens and the local socket still work")
     })?;
     let (listener, port) = browser::listen().await?;
     let redirect_uri = format!("http://127.0.0.1:{port}/callback");

@@ -178,9 +178,9 @@ impl AdminLogins {
         RelyingParty { name, provider, providers, expected, scopes: "", refreshes: None, warnings }
     }
 
-    /// Returns the endpoints of a provider. Waits if they are not known yet.
+    /// Returns the endpoints of a provider. Waits for a new discovery if those of a login are not known.
     async fn endpoints(&self, provider: &Provider, client: Option<IpAddr>) -> Option<Arc<Endpoints>> {
-        if provider.endpoints().is_none() {
+        if provider.endpoints().is_none_or(|known| known.authorization.is_none() || known.token.is_none()) {
             provider.fetch_endpoints(client, &self.providers.waiting).await;
         }
         provider.endpoints()
