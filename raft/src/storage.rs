@@ -133,7 +133,7 @@ impl Storage {
         let disk = DiskWatch::default();
         let backend = Backend {
             files: Arc::new(WatchedFiles { files: SystemFiles, watch: disk.clone() }),
-            cipher: Cipher::of(dir),
+            cipher: Cipher::for_path(dir),
             stores: Arc::new(SledStores { dir: dir.join("store"), watch: disk.clone() }),
             boot: boot::current(),
             segment_bytes: SEGMENT_BYTES,
@@ -165,7 +165,7 @@ impl Storage {
     /// `upto` returns.
     fn read(dir: &Path, upto: impl Fn(&Journal, &Mark) -> Option<u64>) -> Result<State, Error> {
         Self::check_log_exists(dir)?;
-        let files = encryption::layer(Arc::new(SystemFiles), Cipher::of(dir));
+        let files = encryption::layer(Arc::new(SystemFiles), Cipher::for_path(dir));
         let snapshots = Snapshots::open(files.clone(), dir.join("snapshots"))?;
         let journal = Journal::open(files, dir.join("log"), SEGMENT_BYTES)?;
         let high_water = HighWater::open(&SystemFiles, &dir.join("high-water"), journal.is_empty())?;

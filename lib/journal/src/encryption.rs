@@ -1,6 +1,6 @@
 //! Encryption at rest: a layer of [`Files`] below chains, spools and snapshots (docs/adr/0145).
 //!
-//! A process [mounts](Cipher::mount) a key on a directory. Whoever opens a file asks for the key of
+//! A process [mounts](Cipher::mount) a key on a directory. Code that opens a file asks for the key of
 //! its path, so no caller has to pass keys around.
 
 mod file;
@@ -60,7 +60,7 @@ impl Cipher {
 
     /// Returns the cipher that was mounted last on a directory of this path.
     #[must_use]
-    pub fn of(path: &Path) -> Option<Self> {
+    pub fn for_path(path: &Path) -> Option<Self> {
         MOUNTS.lock().iter().rfind(|(folder, _)| path.starts_with(folder)).map(|(_, cipher)| cipher.clone())
     }
 
@@ -150,7 +150,7 @@ impl Files for EncryptedFiles {
 /// # Errors
 /// If the content is too large for a file.
 pub fn encode(path: &Path, content: &[u8]) -> io::Result<Vec<u8>> {
-    match Cipher::of(path) {
+    match Cipher::for_path(path) {
         Some(cipher) => Ok(Tail::default().encode(&cipher, content, 0)?.0),
         None => Ok(content.to_vec()),
     }
@@ -163,7 +163,9 @@ pub fn encode(path: &Path, content: &[u8]) -> io::Result<Vec<u8>> {
 /// The error of the operating system.
 pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     let stored = fs::read(path)?;
-    let Some(cipher) = Cipher::of(path).filter(|_| stored.starts_with(MAGIC)) else { return Ok(stored) };
+    let Some(cipher) = Cipher::for_path(path).filter(|_| stored.starts_with(MAGIC)) else {
+        return Ok(stored);
+    };
     let mut content = Vec::new();
     let file = EncryptedFile::open(Arc::new(File::open(path)?), cipher)?;
     Sequential::new(Arc::new(file)).read_to_end(&mut content)?;

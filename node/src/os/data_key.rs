@@ -26,7 +26,7 @@ use crate::tokens;
 /// The file in the data directory with the wrapped key.
 pub(crate) const FILE: &str = "wrapped-key";
 /// The entries of a data directory that the first start with a key rewrites, with their temporary
-/// files. The store is built anew. No other entry can have a secret.
+/// files. The store is rebuilt. No other entry can have a secret.
 const REWRITTEN: [&str; 10] = [
     "identity.json",
     "forming.json",

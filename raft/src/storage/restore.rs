@@ -142,7 +142,7 @@ impl RestoreSource {
         // The freeze was meant for the old cluster, for example while this backup was made.
         cluster.freeze = None;
         cluster.gossip_keys = vec![gossip_key];
-        let files = encryption::layer(Arc::new(SystemFiles), Cipher::of(dir));
+        let files = encryption::layer(Arc::new(SystemFiles), Cipher::for_path(dir));
         Snapshots::open(files, dir.join("snapshots"))?.write(&state)?;
         // The storage reads its own copy of the state.
         let revision = state.config.revision;

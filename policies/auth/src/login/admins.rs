@@ -24,7 +24,7 @@ use crate::{
     token::{Claims, Expected, Token, is_access_token, is_refresh_or_event},
 };
 
-/// How long the list of providers waits for a discovery. One that hangs must not hide the others.
+/// How long the list of providers waits for a discovery. A hung provider must not hide the others.
 const DISCOVERY_WAIT: Duration = Duration::from_secs(2);
 
 /// The code and the text of a failed login.
@@ -178,7 +178,7 @@ impl AdminLogins {
         RelyingParty { name, provider, providers, expected, scopes: "", refreshes: None, warnings }
     }
 
-    /// Returns the endpoints of a provider. Waits for a new discovery if those of a login are not known.
+    /// Returns the endpoints of a provider. Waits for a new discovery if a login lacks an endpoint.
     async fn endpoints(&self, provider: &Provider, client: Option<IpAddr>) -> Option<Arc<Endpoints>> {
         if provider.endpoints().is_none_or(|known| known.authorization.is_none() || known.token.is_none()) {
             provider.fetch_endpoints(client, &self.providers.waiting).await;

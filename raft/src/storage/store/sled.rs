@@ -81,7 +81,7 @@ impl SledStore {
             .map_err(failed)?;
         Ok(Self {
             db,
-            cipher: Cipher::of(dir),
+            cipher: Cipher::for_path(dir),
             file: file.into(),
             watch,
             unflushed: AtomicUsize::new(0),

@@ -23,7 +23,7 @@ use crate::{Consensus, Error};
 
 /// The timeout of a change to the cluster.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The most members that a growing cluster lets wait for their place in the Raft group. Each of them
+/// The maximum number of members that wait for their place in the Raft group. Each of them
 /// probes all members every second.
 const WAITING_MAX: usize = 8;
 /// From this number of nodes on, disks don't fail while the cluster grows. Each node would crash

@@ -25,7 +25,7 @@ pub struct RunResult {
 impl Experiment {
     /// Stops all clients, reads the final state, and checks the promises.
     pub fn end(mut self) -> RunResult {
-        // A node can be down for good, so its impairment must outlast the traffic.
+        // A node can be down permanently, so its impairment must outlast the traffic.
         let served = self.traffic.stop();
         let now_us = self.recording.now_us();
         self.impaired_periods.iter_mut().for_each(|period| period.to_us = period.to_us.min(now_us));

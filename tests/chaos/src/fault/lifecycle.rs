@@ -103,7 +103,7 @@ fn evict(experiment: &mut Experiment) {
     experiment.measure_convergence(healed);
 }
 
-/// Kills most voters for good, restores the leader, and moves the remaining nodes to it. Only one of
+/// Kills most voters permanently, restores the leader, and moves the remaining nodes to it. Only one of
 /// the remaining nodes is down at a time. The leader has all acknowledged writes, so none may be lost.
 fn recover(experiment: &mut Experiment) {
     grow(experiment, 2);

@@ -106,7 +106,7 @@ impl Disk {
         let (spool, directory, queue) = (self.spool.clone(), self.directory.clone(), sink.queue.clone());
         let working = panics::spawn_blocking(move || -> Result<T, Error> {
             let mut slot = spool.lock();
-            let files = || encryption::layer(Arc::new(SystemFiles), Cipher::of(&directory));
+            let files = || encryption::layer(Arc::new(SystemFiles), Cipher::for_path(&directory));
             let opened = slot.take().map_or_else(|| Spool::open(files(), &directory), Ok)?;
             let spool = slot.insert(opened);
             let result = work(spool);
