@@ -1,11 +1,11 @@
 //! The state of a running node, as the admin API and the doctor see it.
 
-pub(crate) mod dns;
 pub(crate) mod logins;
 mod policy_cluster;
 pub(crate) mod questions;
 pub(crate) mod refusals;
 pub(crate) mod served;
+pub(crate) mod sources;
 pub(crate) mod wait;
 
 use std::{
@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use self::{dns::Dns, logins::Logins, refusals::Refusals, served::Served};
+use self::{logins::Logins, refusals::Refusals, served::Served, sources::StoredSources};
 use crate::{
     auth_failures::AuthFailures,
     background::Tasks,
@@ -105,7 +105,7 @@ pub(crate) struct Node {
     pub(crate) floating: Arc<FloatingIps>,
     /// `None` once the node drains.
     pub(crate) gateway: Mutex<Option<Gateway>>,
-    pub(crate) dns: Dns,
+    pub(crate) sources: StoredSources,
     /// The newest committed config.
     pub(crate) config: watch::Receiver<Arc<Config>>,
     pub(crate) installed: watch::Receiver<Revision>,
@@ -240,7 +240,7 @@ impl Node {
             }
             Some(member) => match member.consensus.outdated() {
                 Some(why) => Err(why.to_string()),
-                None if self.dns.check_ready(member.since.elapsed()) => Ok(()),
+                None if self.sources.check_ready(member.since.elapsed()) => Ok(()),
                 None => Err("the node has just started, and waits for the addresses of targets".to_owned()),
             },
         }

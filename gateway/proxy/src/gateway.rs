@@ -32,7 +32,7 @@ use tokio::{sync::watch, task::JoinError};
 use upstream::{
     compiled::CompileContext,
     health::view,
-    names::{self, Names},
+    sources::{self, Sources},
 };
 
 use crate::{
@@ -74,7 +74,7 @@ pub struct Gateway {
     settings: Arc<Settings>,
     plan: Arc<ArcSwap<Plan>>,
     installed: watch::Receiver<Installed>,
-    names: Arc<Names>,
+    sources: Arc<Sources>,
     started_s: u64,
     /// Dropping this sender stops the threads that install configs and resolve DNS names.
     _running: watch::Sender<()>,
@@ -91,9 +91,9 @@ impl Gateway {
     ) -> Result<Self, Error> {
         let mut counts: Vec<WorkerCounts> =
             (0..settings.worker_count()).map(|_| Default::default()).collect();
-        let (names, unresolved) = Names::new();
-        let changes = names.changes();
-        let mut context = CompileContext::new(names.clone(), settings.options.zone.clone());
+        let (sources, unresolved) = Sources::new();
+        let changes = sources.changes();
+        let mut context = CompileContext::new(sources.clone(), settings.options.zone.clone());
         context.connector = Arc::new(settings.options.connector());
         let tls = settings.listen_tls.map(|_| PROXY_TLS.to_owned());
         let listeners = settings.listen_tcp.iter().map(|(name, _)| name.to_string()).chain(tls);
@@ -107,9 +107,9 @@ impl Gateway {
         let installer = Installer::new(plan.clone(), registry)?;
         let installed = installer.publish.subscribe();
         let (running, ended) = watch::channel(());
-        let dns_metrics = names::DnsMetrics::new(registry)?;
-        names::start(
-            names.clone(),
+        let dns_metrics = sources::DnsMetrics::new(registry)?;
+        sources::start(
+            sources.clone(),
             unresolved,
             settings.options.dns_servers.clone(),
             dns_metrics,
@@ -118,7 +118,7 @@ impl Gateway {
         start_policy_types(&plan, &settings, registry, ended.clone())?;
         panics::with_stack(INSTALL_THREAD, STACK_BYTES, || {
             installer.install(&first);
-            names.adopt(&settings.dns_answers);
+            sources.adopt(&settings.source_answers);
             installer.refresh();
         });
         let settings = Arc::new(settings);
@@ -135,7 +135,7 @@ impl Gateway {
         register_request_memory(registry, server.shared.client.request_budget.clone())?;
         installer.spawn(config, changes, ended)?;
         let started_s = clock::unix_s();
-        Ok(Self { server, settings, plan, installed, names, started_s, _running: running })
+        Ok(Self { server, settings, plan, installed, sources, started_s, _running: running })
     }
 
     /// Returns the address of the HTTP listener.
@@ -158,9 +158,9 @@ impl Gateway {
         self.installed.clone()
     }
 
-    /// Returns the DNS names of the targets.
-    pub fn names(&self) -> Arc<Names> {
-        self.names.clone()
+    /// Returns the table of the sources of targets.
+    pub fn sources(&self) -> Arc<Sources> {
+        self.sources.clone()
     }
 
     /// Returns the state that the policy types created at startup.
@@ -354,7 +354,7 @@ impl Installer {
     fn spawn(
         self,
         mut config: watch::Receiver<Arc<Config>>,
-        mut names: watch::Receiver<()>,
+        mut sources: watch::Receiver<()>,
         mut ended: watch::Receiver<()>,
     ) -> Result<(), Error> {
         let runtime = tokio::runtime::Builder::new_current_thread().build().map_err(Error::Worker)?;
@@ -366,7 +366,7 @@ impl Installer {
                         let newest = config.borrow_and_update().clone();
                         self.install(&newest);
                     }
-                    Ok(()) = names.changed() => self.refresh(),
+                    Ok(()) = sources.changed() => self.refresh(),
                     _ = ended.changed() => return,
                 }
             }

@@ -48,7 +48,7 @@ pub use upstream::{
         checks::{CheckResult, Checks},
         diagnosis::{FailingName, FailingTarget, TargetFault},
     },
-    names::{DnsAnswers, DnsQuery, LookupFailure, Names, Resolution},
+    sources::{DnsQuery, LookupFailure, Resolution, SourceAnswers, Sources},
 };
 
 pub use gateway::{Gateway, Installed, trial};

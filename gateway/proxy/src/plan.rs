@@ -52,7 +52,7 @@ use policy::{
 };
 use upstream::{
     compiled::{CompileContext, CompiledUpstream},
-    names::Names,
+    sources::Sources,
 };
 
 use self::{
@@ -133,7 +133,7 @@ impl Plan {
     /// Creates the Plan of an empty config. Plans created from it never look up host names of
     /// targets.
     pub fn new(catalog: Catalog) -> Self {
-        Self::with_context(catalog, Tickets::off(), CompileContext::new(Names::new().0, None))
+        Self::with_context(catalog, Tickets::off(), CompileContext::new(Sources::new().0, None))
     }
 
     /// Creates the Plan of an empty config, with the standard policy types.

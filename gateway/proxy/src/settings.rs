@@ -20,7 +20,7 @@ use gateway_core::{
 };
 use model::{Name, event::Event};
 use tokio::sync::watch;
-use upstream::{health::checks::Checks, names::DnsAnswers};
+use upstream::{health::checks::Checks, sources::SourceAnswers};
 
 pub use self::options::Options;
 
@@ -68,8 +68,8 @@ pub struct Settings {
     pub rate_limits: Arc<RateLimits>,
     /// How health checks are shared with other nodes. By default they are not shared.
     pub checks: Arc<Checks>,
-    /// The addresses that the names in the first config have until the DNS answers.
-    pub dns_answers: DnsAnswers,
+    /// The addresses that the sources in the first config have until their first answer.
+    pub source_answers: SourceAnswers,
     /// The data directory, for identity provider keys and sink spools. If `None`, nothing is
     /// stored.
     pub data: Option<PathBuf>,
@@ -105,7 +105,7 @@ impl Settings {
             lease: Arc::default(),
             rate_limits: RateLimits::standalone(),
             checks: Arc::default(),
-            dns_answers: DnsAnswers::new(),
+            source_answers: SourceAnswers::new(),
             data: None,
             traffic: None,
             samples: Arc::default(),

@@ -22,8 +22,8 @@ use self::{
 use crate::{
     connection::{breaker::Connections, transport::Transport},
     endpoint::Endpoints,
-    names::{Names, WatchedName, schedule::IntervalLimit},
     retry::{FailureConditions, RetryRule},
+    sources::{Sources, WatchedSource, schedule::IntervalLimit},
 };
 
 /// The failures that count against a target's health by default.
@@ -61,7 +61,7 @@ pub struct CompiledUpstream {
     /// The access token for requests to the targets.
     pub token: Option<Arc<Token>>,
     /// The DNS names of the targets, each with the version of the result that was used.
-    pub(crate) names: Box<[(Arc<WatchedName>, u64)]>,
+    pub(crate) names: Box<[(Arc<WatchedSource>, u64)]>,
     /// Applies `dns_refresh` to these names.
     _interval_limits: Box<[IntervalLimit]>,
 }
@@ -163,8 +163,8 @@ mod tests;
 /// The inputs for compiling an upstream, besides its config.
 #[derive(Clone)]
 pub struct CompileContext {
-    /// The resolved DNS names.
-    pub(crate) names: Arc<Names>,
+    /// The answers of the DNS and of registries.
+    pub(crate) sources: Arc<Sources>,
     /// The zone of this node.
     pub(crate) zone: Option<String>,
     /// The secret for hash keys and sticky cookies. It is derived from the cluster's pepper, so it
@@ -184,9 +184,9 @@ pub struct CompileContext {
 
 impl CompileContext {
     /// Creates a context without secrets. They are set later.
-    pub fn new(names: Arc<Names>, zone: Option<String>) -> Self {
+    pub fn new(sources: Arc<Sources>, zone: Option<String>) -> Self {
         Self {
-            names,
+            sources,
             zone,
             secret: (0, 0),
             secrets: Objects::default(),

@@ -11,7 +11,7 @@
 //! | [`connection`] | HTTP/1.1 and HTTP/2 connections, with their pools and limits |
 //! | [`endpoint`] | the addresses of an upstream, with their weights, health and load |
 //! | [`retry`] | the rules and the budget for retries |
-//! | [`names`] | resolves DNS names |
+//! | [`sources`] | the table from DNS names and services to their addresses |
 
 #![warn(clippy::too_many_lines)]
 
@@ -23,8 +23,8 @@ pub mod connection;
 pub mod endpoint;
 pub mod forward;
 pub mod health;
-pub mod names;
 pub mod retry;
+pub mod sources;
 
 pub use attempt::{response::TargetResponse, timeouts::Timeouts};
 pub use client::Client;

@@ -30,7 +30,7 @@ use crate::{
     },
     doctor, floating_ips,
     identity::{NodeIdentity, renew},
-    node::{Node, dns},
+    node::{Node, sources},
     notify, rollout,
     tasks::{
         acme, audit_log, certificates, clocks, drains, expiry, lease, listing::Listing, quotas, rotation,
@@ -122,7 +122,7 @@ impl Runner {
         tasks.spawn(restarted(both, move |(node, member)| doctor::watch(doctor.clone(), node, member)));
         tasks.spawn(restarted(both, move |(node, member)| notify::run(notifier.clone(), node, member)));
         tasks.spawn(restarted(both, |(node, member)| floating_ips::reach::watch(node, member)));
-        tasks.spawn(restarted(both, |(node, member)| dns::fill_missing(node, member)));
+        tasks.spawn(restarted(both, |(node, member)| sources::fill_missing(node, member)));
         tasks.spawn(restarted(both, |(node, member)| expire_drains(node, member)));
         tasks.spawn(restarted(both, |(node, member)| write_backups(node, member)));
         tasks.spawn(restarted(both, |(node, member)| traffic::keep_copies(node.traffic.clone(), member)));

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     admin::{self, Outage},
     identity::NodeIdentity,
-    node::dns,
+    node::sources,
     os::{
         data_dir::{self, SOCKET_FILE},
         descriptors::Descriptors,
@@ -42,7 +42,7 @@ pub(super) async fn serve_last_config(
     );
     let (_config, configs) = watch::channel(Arc::new(config));
     let mut proxy = settings.data_plane(&descriptors);
-    proxy.dns_answers = dns::load(&settings.data);
+    proxy.source_answers = sources::load(&settings.data);
     let gateway = Gateway::start(proxy, catalog.clone(), configs, &gateway::Registry::new())
         .with_context(|| format!("serve clients on {}", settings.proxy))?;
     let stop = CancellationToken::new();

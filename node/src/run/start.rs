@@ -30,10 +30,10 @@ use crate::{
     identity::NodeIdentity,
     node::{
         self, Node, Phase,
-        dns::{self, Dns},
         logins::{self, Logins},
         refusals::Refusals,
         served::Served,
+        sources::{self, StoredSources},
     },
     notify::{self, Notifier},
     os::{data_dir, descriptors::Descriptors},
@@ -118,8 +118,8 @@ pub(super) async fn start(
     let (sender, from_workers) = std::sync::mpsc::sync_channel(traffic::WAITING_MAX);
     proxy.traffic = Some(sender);
     proxy.samples = traffic.samples.clone();
-    let dns_answers = dns::load(&settings.data);
-    proxy.dns_answers.clone_from(&dns_answers);
+    let source_answers = sources::load(&settings.data);
+    proxy.source_answers.clone_from(&source_answers);
     let health = HealthGossip::new(proxy.checks.clone(), &registry).context("metrics of checks")?;
     let rollouts = Arc::new(Rollouts::new(storage.past()));
     let gateway = Gateway::start(proxy, catalog.clone(), rollouts.served(), &registry)
@@ -147,7 +147,7 @@ pub(super) async fn start(
             backups,
             served: Mutex::new(served),
             floating: Arc::default(),
-            dns: Dns::new(gateway.names(), dns_answers),
+            sources: StoredSources::new(gateway.sources(), source_answers),
             gateway: Mutex::new(Some(gateway)),
             config: storage.config(),
             installed,
@@ -215,7 +215,7 @@ pub(super) async fn start(
         None => runner.bootstrap(),
     }
 
-    tasks.spawn(restarted(node, dns::keep_stored));
+    tasks.spawn(restarted(node, sources::keep_stored));
     tasks.spawn(restarted(node, logins::watch_providers));
     tasks.spawn(restarted(node, move |node| notify::keep_stored(notifier.clone(), node)));
     tasks.spawn(purges::follow(purge_listeners, known_purges, purge));

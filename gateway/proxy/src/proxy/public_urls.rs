@@ -170,14 +170,14 @@ mod tests {
     use model::Name;
     use upstream::{
         compiled::{CompileContext, CompiledUpstream},
-        names::Names,
+        sources::Sources,
     };
 
     use super::*;
 
     fn upstream() -> CompiledUpstream {
         let spec = serde_json::from_str(r#"{"targets":[{"address":"127.0.0.1:7003"}]}"#).unwrap();
-        let context = CompileContext::new(Names::new().0, None);
+        let context = CompileContext::new(Sources::new().0, None);
         CompiledUpstream::compile(&Name::new("u").unwrap(), &Arc::new(spec), None, &context, |_| None)
             .unwrap()
     }

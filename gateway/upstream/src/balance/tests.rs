@@ -7,12 +7,12 @@ use model::Name;
 use serde_json::json;
 
 use super::*;
-use crate::{compiled::CompileContext, names::Names};
+use crate::{compiled::CompileContext, sources::Sources};
 
 const STRATEGIES: [&str; 4] = ["round_robin", "random", "least_requests", "p2c"];
 
 fn context() -> CompileContext {
-    CompileContext::new(Names::new().0, None)
+    CompileContext::new(Sources::new().0, None)
 }
 
 fn compiled(spec: serde_json::Value) -> CompiledUpstream {

@@ -7,7 +7,7 @@ use gateway_core::support::timer;
 use super::{CompiledUpstream, TargetHost};
 use crate::{
     endpoint::Endpoint,
-    names::{DnsQuery, Resolution, ResolvedAddress, WatchedName},
+    sources::{DnsQuery, Resolution, ResolvedAddress, WatchedSource},
 };
 
 /// How long an address may be silent before its name is resolved again. The address of a removed
@@ -16,7 +16,7 @@ pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(500);
 
 impl CompiledUpstream {
     /// Returns the DNS name from which an endpoint has its address.
-    fn dns_name(&self, endpoint: &Endpoint) -> Option<&WatchedName> {
+    fn dns_name(&self, endpoint: &Endpoint) -> Option<&WatchedSource> {
         let query = match TargetHost::parse(endpoint.label.split_once('/')?.0)? {
             TargetHost::Address(_) => return None,
             TargetHost::Dns(host, _) => DnsQuery::Host(host),

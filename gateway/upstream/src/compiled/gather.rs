@@ -11,7 +11,7 @@ use model::{
 use super::{CompileContext, CompiledUpstream, TargetHost, drained::Drained};
 use crate::{
     endpoint::{Endpoint, Endpoints, Rank, state::TargetState},
-    names::{DnsQuery, Resolution, ResolvedAddress, WatchedName},
+    sources::{DnsQuery, Resolution, ResolvedAddress, WatchedSource},
 };
 
 /// The maximum number of endpoints of an upstream. Further addresses are ignored.
@@ -23,7 +23,7 @@ pub(crate) struct GatheredEndpoints {
     pub(crate) endpoints: Endpoints,
     pub(crate) drained: Drained,
     /// The DNS names of the targets, each with the version of the result that was used.
-    pub(crate) names: Box<[(Arc<WatchedName>, u64)]>,
+    pub(crate) names: Box<[(Arc<WatchedSource>, u64)]>,
     /// True if there are no endpoints yet, because no DNS query was answered.
     pub(crate) is_resolving: bool,
 }
@@ -67,7 +67,7 @@ pub(crate) fn gather(
             TargetHost::Dns(host, _) => DnsQuery::Host(host),
             TargetHost::Service(name) => DnsQuery::Service(name),
         };
-        let name = context.names.watch(query);
+        let name = context.sources.watch(query);
         let (resolution, version) = name.resolution();
         match resolution {
             Resolution::Pending => is_any_pending |= target.weight > 0,

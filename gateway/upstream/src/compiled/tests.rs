@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use super::*;
-use crate::names::{
-    DnsQuery, Names, ResolvedAddress, SrvRecord,
+use crate::sources::{
+    DnsQuery, ResolvedAddress, Sources, SrvRecord,
     tests::{answer, fail},
 };
 
@@ -51,7 +51,7 @@ fn a_target_is_an_address_a_name_with_a_port_or_a_service() {
 
 #[test]
 fn an_address_keeps_its_state_when_the_config_changes() {
-    let context = CompileContext::new(Names::new().0, None);
+    let context = CompileContext::new(Sources::new().0, None);
     let old = upstream(r#"{"targets":[{"address":"10.0.0.1:1"},{"address":"10.0.0.2:1"}]}"#, None, &context);
     let text = r#"{"targets":[{"address":"10.0.0.2:1","weight":3},{"address":"10.0.0.3:1"},
         {"address":"10.0.0.4:1","weight":0}]}"#;
@@ -65,21 +65,21 @@ fn an_address_keeps_its_state_when_the_config_changes() {
 
 #[test]
 fn each_address_of_a_name_is_an_endpoint_that_keeps_its_state() {
-    let context = CompileContext::new(Names::new().0, None);
-    let names = &*context.names;
+    let context = CompileContext::new(Sources::new().0, None);
+    let sources = &*context.sources;
     let text = r#"{"targets":[{"address":"a:80","weight":2},{"address":"[::1]:81"}]}"#;
     let resolving = upstream(text, None, &context);
     assert_eq!(endpoints(&resolving), [("[::1]:81", 1)]);
     assert!(!resolving.is_resolving && !resolving.is_outdated(), "there is somewhere to go");
     let question = DnsQuery::Host("a".into());
-    answer(names, question.clone(), &[host("10.0.0.1"), host("fd00::2")]);
+    answer(sources, question.clone(), &[host("10.0.0.1"), host("fd00::2")]);
     assert!(resolving.is_outdated());
     let old = upstream(text, Some(&resolving), &context);
     assert!(!old.is_outdated());
     assert_eq!(endpoints(&old), [("a:80/10.0.0.1:80", 2), ("a:80/[fd00::2]:80", 2), ("[::1]:81", 1)]);
     assert_eq!(old.endpoints.all()[1].address, (IpAddr::from([0xfd00, 0, 0, 0, 0, 0, 0, 2]), 80).into());
     assert_eq!(&*old.endpoints.all()[1].authority, "a:80");
-    answer(names, question, &[host("10.0.0.3"), host("fd00::2")]);
+    answer(sources, question, &[host("10.0.0.3"), host("fd00::2")]);
     let new = upstream(text, Some(&old), &context);
     assert_eq!(endpoints(&new)[0].0, "a:80/10.0.0.3:80");
     assert!(Arc::ptr_eq(&old.endpoints.all()[1].state, &new.endpoints.all()[1].state));
@@ -87,27 +87,27 @@ fn each_address_of_a_name_is_an_endpoint_that_keeps_its_state() {
 
 #[test]
 fn an_upstream_is_resolving_until_dns_answers_or_fails() {
-    let context = CompileContext::new(Names::new().0, None);
-    let names = &*context.names;
+    let context = CompileContext::new(Sources::new().0, None);
+    let sources = &*context.sources;
     let text = r#"{"targets":[{"address":"a:80"}]}"#;
     let resolving = upstream(text, None, &context);
     assert!(resolving.is_resolving);
-    fail(names, DnsQuery::Host("a".into()));
+    fail(sources, DnsQuery::Host("a".into()));
     assert!(resolving.is_outdated());
     let failed = upstream(text, Some(&resolving), &context);
     assert!(!failed.is_resolving && failed.endpoints.all().is_empty());
-    answer(names, DnsQuery::Host("a".into()), &[host("10.0.0.1")]);
+    answer(sources, DnsQuery::Host("a".into()), &[host("10.0.0.1")]);
     assert!(failed.is_outdated());
 }
 
 #[test]
 fn srv_records_define_ports_and_weights() {
-    let context = CompileContext::new(Names::new().0, None);
-    let names = &*context.names;
+    let context = CompileContext::new(Sources::new().0, None);
+    let sources = &*context.sources;
     let text = r#"{"targets":[{"address":"_http._tcp.a","weight":3}]}"#;
     let _watching = upstream(text, None, &context);
     let addresses = [service("10.0.0.1", 8080, 0, 10), service("10.0.0.2", 8081, 0, 0)];
-    answer(names, DnsQuery::Service("_http._tcp.a".into()), &addresses);
+    answer(sources, DnsQuery::Service("_http._tcp.a".into()), &addresses);
     let upstream = upstream(text, None, &context);
     assert_eq!(endpoints(&upstream), [("_http._tcp.a/10.0.0.1:8080", 30), ("_http._tcp.a/10.0.0.2:8081", 3)]);
     assert_eq!(&*upstream.endpoints.all()[0].authority, "host-10-0-0-1:8080");
@@ -124,7 +124,7 @@ fn levels_are_sorted_by_priority_then_by_zone() {
     let text = r#"{"targets":[{"address":"10.0.0.1:1","zone":"b","priority":1},{"address":"10.0.0.2:1","zone":"a","priority":1},
         {"address":"10.0.0.3:1","priority":1},{"address":"10.0.0.4:1","zone":"b"},{"address":"10.0.0.5:1","weight":0}]}"#;
     let at = |zone: Option<&str>| {
-        let context = CompileContext::new(Names::new().0, zone.map(String::from));
+        let context = CompileContext::new(Sources::new().0, zone.map(String::from));
         upstream(text, None, &context)
     };
     let (anywhere, in_a) = (at(None), at(Some("a")));
@@ -135,11 +135,11 @@ fn levels_are_sorted_by_priority_then_by_zone() {
 
 #[test]
 fn the_priority_of_an_srv_record_counts_after_that_of_its_target() {
-    let context = CompileContext::new(Names::new().0, None);
+    let context = CompileContext::new(Sources::new().0, None);
     let text = r#"{"targets":[{"address":"10.0.0.9:1","priority":1},{"address":"_http._tcp.a"}]}"#;
     let _watching = upstream(text, None, &context);
     let addresses = [service("10.0.0.1", 1, 20, 1), service("10.0.0.2", 1, 10, 1)];
-    answer(&context.names, DnsQuery::Service("_http._tcp.a".into()), &addresses);
+    answer(&context.sources, DnsQuery::Service("_http._tcp.a".into()), &addresses);
     let upstream = upstream(text, None, &context);
     let want = [["_http._tcp.a/10.0.0.2:1"], ["_http._tcp.a/10.0.0.1:1"], ["10.0.0.9:1"]];
     assert_eq!(levels(&upstream), want);
@@ -147,7 +147,7 @@ fn the_priority_of_an_srv_record_counts_after_that_of_its_target() {
 
 #[test]
 fn a_target_with_weight_0_only_gets_requests_with_its_cookie() {
-    let context = CompileContext::new(Names::new().0, None);
+    let context = CompileContext::new(Sources::new().0, None);
     let text = r#"{"sticky":{"cookie":"c"},"targets":[{"address":"10.0.0.1:1","weight":0},{"address":"10.0.0.2:1"}]}"#;
     let upstream = upstream(text, None, &context);
     assert_eq!(levels(&upstream), [["10.0.0.2:1"]]);

@@ -123,12 +123,12 @@ mod tests {
     use super::*;
     use crate::{
         compiled::{CompileContext, CompiledUpstream},
-        names::Names,
+        sources::Sources,
     };
 
     fn upstream(text: &str, old: Option<&CompiledUpstream>) -> CompiledUpstream {
         let spec = Arc::new(serde_json::from_str(text).unwrap());
-        let context = CompileContext::new(Names::new().0, None);
+        let context = CompileContext::new(Sources::new().0, None);
         CompiledUpstream::compile(&Name::new("u").unwrap(), &spec, old, &context, |_| None).unwrap()
     }
 

@@ -224,14 +224,14 @@ mod tests {
     use model::Name;
 
     use super::*;
-    use crate::{compiled::CompileContext, names::Names};
+    use crate::{compiled::CompileContext, sources::Sources};
 
     #[test]
     fn a_hedge_counts_as_a_request_if_the_upstream_limits_them() {
         let upstream = |limits: &str| {
             let text = format!(r#"{{"targets":[{{"address":"a:1"}}],"limits":{{{limits}}}}}"#);
             let spec = Arc::new(serde_json::from_str(&text).unwrap());
-            let context = CompileContext::new(Names::new().0, None);
+            let context = CompileContext::new(Sources::new().0, None);
             CompiledUpstream::compile(&Name::new("u").unwrap(), &spec, None, &context, |_| None).unwrap()
         };
         assert!(matches!(admit_hedge(&upstream("")), Some(None)));

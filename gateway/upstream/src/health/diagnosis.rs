@@ -13,8 +13,8 @@ use crate::{
         health::{is_ejected, is_unavailable},
         state::TargetState,
     },
-    names::LookupFailure,
     retry::FailureKind,
+    sources::LookupFailure,
 };
 
 /// A target with this many failures in a row fails, even if it is not ejected.

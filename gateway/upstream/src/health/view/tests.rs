@@ -8,11 +8,11 @@ use crate::{
     balance::{Choice, Load},
     compiled::{CompileContext, affinity::Affinity},
     endpoint::health::{record_failure, record_success},
-    names::{DnsQuery, Names, ResolvedAddress, tests::answer},
+    sources::{DnsQuery, ResolvedAddress, Sources, tests::answer},
 };
 
 fn context(drains: &[&str]) -> CompileContext {
-    let mut context = CompileContext::new(Names::new().0, None);
+    let mut context = CompileContext::new(Sources::new().0, None);
     for address in drains {
         context.drains.insert(Name::new("u").unwrap(), (*address).to_owned());
     }
@@ -41,7 +41,7 @@ fn each_target_in_the_config_has_a_row() {
     let pending = install(&spec, None, &context);
     let addresses =
         ["10.0.0.1", "10.0.0.2"].map(|ip| ResolvedAddress { ip: ip.parse().unwrap(), record: None });
-    answer(&context.names, DnsQuery::Host("a".into()), &addresses);
+    answer(&context.sources, DnsQuery::Host("a".into()), &addresses);
     let upstream = install(&spec, Some(&*pending), &context);
     let expected = [
         "10.0.0.9:80 drained 0",

@@ -2,12 +2,12 @@
 
 use std::sync::{Arc, Weak, atomic::Ordering::AcqRel};
 
-use super::{DnsQuery, Names, Resolution, ResolvedAddress, WatchedName, query::ADDRESSES_MAX};
+use super::{DnsQuery, Resolution, ResolvedAddress, Sources, WatchedSource, query::ADDRESSES_MAX};
 
 /// DNS names with their addresses.
-pub type DnsAnswers = Vec<(DnsQuery, Arc<[ResolvedAddress]>)>;
+pub type SourceAnswers = Vec<(DnsQuery, Arc<[ResolvedAddress]>)>;
 
-impl WatchedName {
+impl WatchedSource {
     /// Uses these addresses if the name has none. Returns `true` in that case.
     fn adopt(&self, addresses: &[ResolvedAddress]) -> bool {
         let mut resolution = self.resolution.lock();
@@ -20,19 +20,19 @@ impl WatchedName {
     }
 }
 
-impl Names {
+impl Sources {
     /// Returns the result of each name that is in use, sorted by name.
     pub fn resolutions(&self) -> Vec<(DnsQuery, Resolution)> {
-        let names: Vec<_> = self.known.lock().values().filter_map(Weak::upgrade).collect();
+        let sources: Vec<_> = self.known.lock().values().filter_map(Weak::upgrade).collect();
         let mut results: Vec<_> =
-            names.iter().map(|name| (name.query.clone(), name.resolution().0)).collect();
+            sources.iter().map(|name| (name.query.clone(), name.resolution().0)).collect();
         results.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
         results
     }
 
     /// Gives these addresses to the names that are in use and have none. The next successful query
     /// replaces them.
-    pub fn adopt(&self, answers: &DnsAnswers) {
+    pub fn adopt(&self, answers: &SourceAnswers) {
         let mut has_changed = false;
         for (query, addresses) in answers {
             let name = self.known.lock().get(query).and_then(Weak::upgrade);
@@ -50,19 +50,19 @@ mod tests {
 
     #[test]
     fn adopted_addresses_never_replace_known_ones() {
-        let (names, _queries) = Names::new();
+        let (sources, _queries) = Sources::new();
         let query = DnsQuery::Host("a".into());
-        let watched = names.watch(query.clone());
+        let watched = sources.watch(query.clone());
         let addresses = |last: u8| -> Arc<[ResolvedAddress]> {
             [ResolvedAddress { ip: [10, 0, 0, last].into(), record: None }].into()
         };
         let has =
             |last| matches!(watched.resolution().0, Resolution::Resolved(known) if known == addresses(last));
-        names.adopt(&vec![(query.clone(), Vec::new().into()), (query.clone(), addresses(1))]);
-        names.store(&watched, Resolution::Failed);
+        sources.adopt(&vec![(query.clone(), Vec::new().into()), (query.clone(), addresses(1))]);
+        sources.store(&watched, Resolution::Failed);
         assert!(has(1));
-        names.store(&watched, Resolution::Resolved(addresses(2)));
-        names.adopt(&vec![(query, addresses(3)), (DnsQuery::Host("unused".into()), addresses(3))]);
-        assert!(has(2) && names.resolutions().len() == 1);
+        sources.store(&watched, Resolution::Resolved(addresses(2)));
+        sources.adopt(&vec![(query, addresses(3)), (DnsQuery::Host("unused".into()), addresses(3))]);
+        assert!(has(2) && sources.resolutions().len() == 1);
     }
 }

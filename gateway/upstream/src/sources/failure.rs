@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use resolver::LookupFailure;
 
-use super::{Resolution, WatchedName};
+use super::{Resolution, WatchedSource};
 
 /// A lookup that takes longer counts as failed. With its retries, the resolver gives up much later.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
@@ -16,7 +16,7 @@ pub(super) struct LookupStatus {
     failure: Option<LookupFailure>,
 }
 
-impl WatchedName {
+impl WatchedSource {
     /// Returns the DNS name.
     pub(crate) fn name(&self) -> &str {
         self.query.name()

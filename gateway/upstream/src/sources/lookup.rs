@@ -17,7 +17,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::{Names, Resolution, WatchedName, query};
+use super::{Resolution, Sources, WatchedSource, query};
 
 /// How many queries follow the failure of an address, unless the addresses change. A record often
 /// changes some seconds after its server has stopped.
@@ -54,8 +54,8 @@ impl DnsMetrics {
 /// Starts the thread. It uses these DNS servers, or the system's servers if the list is empty. It
 /// ends when the sender of `ended` is dropped.
 pub fn start(
-    names: Arc<Names>,
-    receiver: mpsc::UnboundedReceiver<Weak<WatchedName>>,
+    sources: Arc<Sources>,
+    receiver: mpsc::UnboundedReceiver<Weak<WatchedSource>>,
     servers: Vec<SocketAddr>,
     metrics: DnsMetrics,
     mut ended: watch::Receiver<()>,
@@ -66,7 +66,7 @@ pub fn start(
     let work = move || {
         runtime.block_on(async {
             tokio::select! {
-                () = run(names, receiver, servers, metrics) => {}
+                () = run(sources, receiver, servers, metrics) => {}
                 _ = ended.changed() => {}
             }
         });
@@ -77,21 +77,21 @@ pub fn start(
 
 /// The state that all queries share.
 struct LookupContext {
-    names: Arc<Names>,
+    sources: Arc<Sources>,
     resolver: Resolver,
     query_slots: Semaphore,
     metrics: DnsMetrics,
 }
 
 async fn run(
-    names: Arc<Names>,
-    mut receiver: mpsc::UnboundedReceiver<Weak<WatchedName>>,
+    sources: Arc<Sources>,
+    mut receiver: mpsc::UnboundedReceiver<Weak<WatchedSource>>,
     servers: Vec<SocketAddr>,
     metrics: DnsMetrics,
 ) {
     let resolver = Resolver::preferring_ipv4(servers);
     let resolving =
-        Rc::new(LookupContext { names, resolver, query_slots: Semaphore::new(QUERIES_MAX), metrics });
+        Rc::new(LookupContext { sources, resolver, query_slots: Semaphore::new(QUERIES_MAX), metrics });
     let mut watched = FuturesUnordered::new();
     loop {
         tokio::select! {
@@ -105,7 +105,7 @@ async fn run(
 }
 
 /// Resolves the name regularly until no upstream uses it.
-async fn keep_resolved(resolving: Rc<LookupContext>, watched: Weak<WatchedName>) {
+async fn keep_resolved(resolving: Rc<LookupContext>, watched: Weak<WatchedSource>) {
     let mut failures: u32 = 0;
     let mut urgent_queries: u32 = 0;
     while let Some(name) = watched.upgrade() {
@@ -120,14 +120,14 @@ async fn keep_resolved(resolving: Rc<LookupContext>, watched: Weak<WatchedName>)
         drop(name);
         schedule.wait(began, if urgent_queries > 0 { Duration::ZERO } else { delay }).await;
     }
-    resolving.names.remove_unused();
+    resolving.sources.remove_unused();
     if failures > 0 {
         resolving.metrics.failing.dec();
     }
 }
 
 /// Resolves the name once. Returns the maximum time until the next query.
-async fn resolve(resolving: &LookupContext, watched: &WatchedName, failures: &mut u32) -> Duration {
+async fn resolve(resolving: &LookupContext, watched: &WatchedSource, failures: &mut u32) -> Duration {
     let Ok(_slot) = resolving.query_slots.acquire().await else { return BACKOFF.max };
     let (before, _) = watched.resolution();
     let name = watched.query.name();
@@ -139,7 +139,7 @@ async fn resolve(resolving: &LookupContext, watched: &WatchedName, failures: &mu
                 tracing::info!(%name, "a target's name can be resolved again");
             }
             *failures = 0;
-            resolving.names.store(watched, Resolution::Resolved(found.addresses));
+            resolving.sources.store(watched, Resolution::Resolved(found.addresses));
             found.ttl
         }
         Err(error) => {
@@ -149,7 +149,7 @@ async fn resolve(resolving: &LookupContext, watched: &WatchedName, failures: &mu
                 let keeps_addresses = matches!(before, Resolution::Resolved(_));
                 tracing::warn!(%name, %error, keeps_addresses, "can't resolve a target's name; known addresses stay in use");
             }
-            resolving.names.store(watched, Resolution::Failed);
+            resolving.sources.store(watched, Resolution::Failed);
             let delay = BACKOFF.delay(*failures);
             *failures = failures.saturating_add(1);
             delay

@@ -12,7 +12,7 @@ use std::{
 };
 
 use base::backoff::Backoff;
-use gateway::{DnsAnswers, DnsQuery, Names, Resolution};
+use gateway::{DnsQuery, Resolution, SourceAnswers, Sources};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -36,10 +36,10 @@ const UNUSED_KEPT: Duration = Duration::from_secs(60);
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The DNS names of this node's targets.
-pub(crate) struct Dns {
-    names: Arc<Names>,
+pub(crate) struct StoredSources {
+    table: Arc<Sources>,
     /// The answers of the previous process.
-    stored: DnsAnswers,
+    stored: SourceAnswers,
     started: Instant,
     /// True once the members were asked for missing addresses.
     has_asked: AtomicBool,
@@ -47,9 +47,9 @@ pub(crate) struct Dns {
     is_ready: AtomicBool,
 }
 
-impl Dns {
-    pub(crate) fn new(names: Arc<Names>, stored: DnsAnswers) -> Self {
-        Self { names, stored, started: Instant::now(), has_asked: false.into(), is_ready: false.into() }
+impl StoredSources {
+    pub(crate) fn new(table: Arc<Sources>, stored: SourceAnswers) -> Self {
+        Self { table, stored, started: Instant::now(), has_asked: false.into(), is_ready: false.into() }
     }
 
     /// True if each name has an address, or if neither the DNS nor the members have one. `waited` is
@@ -63,15 +63,15 @@ impl Dns {
         if self.is_ready.load(Relaxed) || waited >= READY_TIMEOUT {
             return true;
         }
-        let is_ready = self.names.resolutions().iter().all(is_settled);
+        let is_ready = self.table.resolutions().iter().all(is_settled);
         self.is_ready.fetch_or(is_ready, Relaxed);
         is_ready
     }
 
     /// Returns the names that have addresses.
-    fn answers(&self) -> DnsAnswers {
+    fn answers(&self) -> SourceAnswers {
         let resolved =
-            self.names.resolutions().into_iter().filter_map(|(query, resolution)| match resolution {
+            self.table.resolutions().into_iter().filter_map(|(query, resolution)| match resolution {
                 Resolution::Resolved(addresses) => Some((query, addresses)),
                 Resolution::Pending | Resolution::Failed => None,
             });
@@ -80,7 +80,7 @@ impl Dns {
 
     /// Returns the names without an address.
     fn missing(&self) -> Vec<DnsQuery> {
-        let results = self.names.resolutions().into_iter();
+        let results = self.table.resolutions().into_iter();
         results
             .filter(|(_, result)| !matches!(result, Resolution::Resolved(_)))
             .map(|(query, _)| query)
@@ -88,7 +88,7 @@ impl Dns {
     }
 
     /// Returns the answers that belong into the file.
-    fn answers_to_store(&self) -> DnsAnswers {
+    fn answers_to_store(&self) -> SourceAnswers {
         let mut answers = self.answers();
         if self.started.elapsed() < UNUSED_KEPT {
             // The sort is stable, so the current answer for a name stays.
@@ -101,15 +101,15 @@ impl Dns {
 }
 
 /// Returns the answers in the data directory `data`. Blocks on file I/O.
-pub(crate) fn load(data: &Path) -> DnsAnswers {
+pub(crate) fn load(data: &Path) -> SourceAnswers {
     FILE.load_json(data)
 }
 
 /// Stores the answers whenever they change.
 pub(crate) async fn keep_stored(node: Arc<Node>) {
-    let (mut changes, mut written) = (node.dns.names.changes(), node.dns.stored.clone());
+    let (mut changes, mut written) = (node.sources.table.changes(), node.sources.stored.clone());
     loop {
-        FILE.update_json(&node.settings.data, node.dns.answers_to_store(), &mut written).await;
+        FILE.update_json(&node.settings.data, node.sources.answers_to_store(), &mut written).await;
         sleep(DELAY).await;
         let _ = tokio::time::timeout(WRITE_INTERVAL, changes.changed()).await;
     }
@@ -117,15 +117,18 @@ pub(crate) async fn keep_stored(node: Arc<Node>) {
 
 /// Asks a member for its addresses of these names.
 #[derive(Serialize, Deserialize)]
-pub(super) struct GetDnsAnswers(BTreeSet<DnsQuery>);
+pub(super) struct GetSourceAnswers(BTreeSet<DnsQuery>);
 
-impl Question for GetDnsAnswers {
-    const NAME: &'static str = "dns_answers";
-    type Answer = DnsAnswers;
+impl Question for GetSourceAnswers {
+    const NAME: &'static str = "source_answers";
+    type Answer = SourceAnswers;
 }
 
-pub(super) async fn get_answers(node: Arc<Node>, question: GetDnsAnswers) -> Result<DnsAnswers, String> {
-    let mut answers = node.dns.answers();
+pub(super) async fn get_answers(
+    node: Arc<Node>,
+    question: GetSourceAnswers,
+) -> Result<SourceAnswers, String> {
+    let mut answers = node.sources.answers();
     answers.retain(|(query, _)| question.0.contains(query));
     Ok(answers)
 }
@@ -134,11 +137,11 @@ pub(super) async fn get_answers(node: Arc<Node>, question: GetDnsAnswers) -> Res
 pub(crate) async fn fill_missing(node: Arc<Node>, member: Arc<Member>) {
     let (mut installed, mut attempt) = (node.installed.clone(), 0_u32);
     loop {
-        if node.dns.started.elapsed() < UNUSED_KEPT {
-            node.dns.names.adopt(&node.dns.stored);
+        if node.sources.started.elapsed() < UNUSED_KEPT {
+            node.sources.table.adopt(&node.sources.stored);
         }
         sleep(DELAY).await;
-        let missing = node.dns.missing();
+        let missing = node.sources.missing();
         if !missing.is_empty() {
             ask_members(&node, &member, missing).await;
         }
@@ -150,8 +153,8 @@ pub(crate) async fn fill_missing(node: Arc<Node>, member: Arc<Member>) {
 }
 
 async fn ask_members(node: &Node, member: &Member, missing: Vec<DnsQuery>) {
-    let received = member.ask(&GetDnsAnswers(missing.into_iter().collect())).await;
-    received.answers.values().for_each(|answers| node.dns.names.adopt(answers));
+    let received = member.ask(&GetSourceAnswers(missing.into_iter().collect())).await;
+    received.answers.values().for_each(|answers| node.sources.table.adopt(answers));
     // This node answers too.
-    node.dns.has_asked.fetch_or(received.silent.is_empty() || received.answers.len() > 1, Relaxed);
+    node.sources.has_asked.fetch_or(received.silent.is_empty() || received.answers.len() > 1, Relaxed);
 }

@@ -28,7 +28,7 @@ use tokio::sync::{mpsc, watch};
 
 use self::{failure::LookupStatus, schedule::Schedule};
 
-pub use answers::DnsAnswers;
+pub use answers::SourceAnswers;
 pub use lookup::{DnsMetrics, start};
 pub use resolver::LookupFailure;
 
@@ -86,7 +86,7 @@ pub enum Resolution {
 
 /// A name that at least one upstream uses.
 #[derive(Debug)]
-pub struct WatchedName {
+pub struct WatchedSource {
     pub(crate) query: DnsQuery,
     resolution: Mutex<Resolution>,
     /// Increases with each change of the answer.
@@ -96,7 +96,7 @@ pub struct WatchedName {
     status: Mutex<LookupStatus>,
 }
 
-impl WatchedName {
+impl WatchedSource {
     /// Returns the current result and its version.
     pub(crate) fn resolution(&self) -> (Resolution, u64) {
         let resolution = self.resolution.lock();
@@ -129,27 +129,27 @@ impl WatchedName {
 
 /// All names that upstreams use.
 #[derive(Debug)]
-pub struct Names {
-    known: Mutex<HashMap<DnsQuery, Weak<WatchedName>>>,
-    unresolved: mpsc::UnboundedSender<Weak<WatchedName>>,
+pub struct Sources {
+    known: Mutex<HashMap<DnsQuery, Weak<WatchedSource>>>,
+    unresolved: mpsc::UnboundedSender<Weak<WatchedSource>>,
     changed: watch::Sender<()>,
 }
 
-impl Names {
+impl Sources {
     /// Returns an empty registry, and the receiver of names that must be resolved.
-    pub fn new() -> (Arc<Self>, mpsc::UnboundedReceiver<Weak<WatchedName>>) {
+    pub fn new() -> (Arc<Self>, mpsc::UnboundedReceiver<Weak<WatchedSource>>) {
         let (unresolved, receiver) = mpsc::unbounded_channel();
         (Arc::new(Self { known: Mutex::default(), unresolved, changed: watch::Sender::new(()) }), receiver)
     }
 
     /// Returns the entry for a name. The name is resolved periodically while the entry is
     /// referenced.
-    pub(crate) fn watch(&self, query: DnsQuery) -> Arc<WatchedName> {
+    pub(crate) fn watch(&self, query: DnsQuery) -> Arc<WatchedSource> {
         let mut known = self.known.lock();
         if let Some(watched) = known.get(&query).and_then(Weak::upgrade) {
             return watched;
         }
-        let watched = Arc::new(WatchedName {
+        let watched = Arc::new(WatchedSource {
             query: query.clone(),
             resolution: Mutex::default(),
             version: AtomicU64::new(0),
@@ -168,7 +168,7 @@ impl Names {
     }
 
     /// Stores the result of a query, and notifies the receivers if it has changed.
-    fn store(&self, watched: &WatchedName, new: Resolution) {
+    fn store(&self, watched: &WatchedSource, new: Resolution) {
         if watched.update(new) {
             self.changed.send_replace(());
         }
@@ -185,15 +185,15 @@ pub(crate) mod tests {
     use super::*;
 
     /// Answers a query like a DNS server.
-    pub(crate) fn answer(names: &Names, query: DnsQuery, addresses: &[ResolvedAddress]) {
-        let watched = names.watch(query);
-        names.store(&watched, Resolution::Resolved(addresses.into()));
+    pub(crate) fn answer(sources: &Sources, query: DnsQuery, addresses: &[ResolvedAddress]) {
+        let watched = sources.watch(query);
+        sources.store(&watched, Resolution::Resolved(addresses.into()));
     }
 
     /// Answers a query with a failure.
-    pub(crate) fn fail(names: &Names, query: DnsQuery) {
-        let watched = names.watch(query);
-        names.store(&watched, Resolution::Failed);
+    pub(crate) fn fail(sources: &Sources, query: DnsQuery) {
+        let watched = sources.watch(query);
+        sources.store(&watched, Resolution::Failed);
     }
 
     fn address(ip: &str) -> ResolvedAddress {
@@ -202,30 +202,30 @@ pub(crate) mod tests {
 
     #[test]
     fn upstreams_share_a_name_and_the_last_one_removes_it() {
-        let (names, mut receiver) = Names::new();
+        let (sources, mut receiver) = Sources::new();
         let query = DnsQuery::Host("a".into());
-        let (one, two) = (names.watch(query.clone()), names.watch(query.clone()));
+        let (one, two) = (sources.watch(query.clone()), sources.watch(query.clone()));
         assert!(Arc::ptr_eq(&one, &two));
         let received = receiver.try_recv().unwrap();
         assert!(receiver.try_recv().is_err());
         drop((one, two));
         assert!(received.upgrade().is_none());
-        let again = names.watch(query.clone());
-        names.remove_unused();
-        assert!(Arc::ptr_eq(&again, &names.watch(query)), "a name that is in use again stays");
+        let again = sources.watch(query.clone());
+        sources.remove_unused();
+        assert!(Arc::ptr_eq(&again, &sources.watch(query)), "a name that is in use again stays");
         drop(again);
-        names.remove_unused();
-        assert!(names.known.lock().is_empty());
+        sources.remove_unused();
+        assert!(sources.known.lock().is_empty());
     }
 
     #[test]
     fn only_new_addresses_count_as_a_change_and_failures_keep_the_old_ones() {
-        let (names, _asked) = Names::new();
-        let mut changes = names.changes();
-        let watched = names.watch(DnsQuery::Host("a".into()));
+        let (sources, _asked) = Sources::new();
+        let mut changes = sources.changes();
+        let watched = sources.watch(DnsQuery::Host("a".into()));
         let mut changed = |answer: Resolution| {
             let before = watched.version();
-            names.store(&watched, answer);
+            sources.store(&watched, answer);
             let (is_notified, is_new) = (changes.has_changed().unwrap(), watched.version() != before);
             changes.mark_unchanged();
             assert_eq!(is_notified, is_new);
