@@ -48,8 +48,15 @@ fn node() -> impl Strategy<Value = Node> {
 
 fn admin_token() -> impl Strategy<Value = AdminToken> {
     let role = select(vec![Role::Viewer, Role::Operator, Role::Admin]);
-    (any::<String>(), role, any::<String>(), any::<Option<u64>>())
-        .prop_map(|(digest, role, label, expires_at_ms)| AdminToken { digest, role, label, expires_at_ms })
+    (any::<String>(), role, any::<String>(), any::<Option<u64>>()).prop_map(
+        |(digest, role, label, expires_at_ms)| AdminToken {
+            digest,
+            role,
+            upstream: None,
+            label,
+            expires_at_ms,
+        },
+    )
 }
 
 fn gossip_key() -> impl Strategy<Value = GossipKey> {

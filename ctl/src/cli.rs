@@ -18,6 +18,7 @@ use crate::{
         history, import, issuer, key, limits, login,
         object::{Verbs, edit::Edit},
         policy::PolicySpec,
+        registry::RegistrySpec,
         request,
         requirement::RequirementSpec,
         revocation, rollout, route, rule_set, schema, secret, sink,
@@ -67,6 +68,9 @@ enum Command {
     /// Upstreams: groups of servers to which routes forward requests.
     #[command(subcommand)]
     Upstream(upstream::Command),
+    /// Registries: Kubernetes clusters and Consul datacenters from which upstreams take their targets.
+    #[command(subcommand)]
+    Registry(Verbs<RegistrySpec>),
     /// Consumers: clients that have API keys.
     #[command(subcommand)]
     Consumer(Verbs<ConsumerSpec>),
@@ -267,6 +271,7 @@ impl Command {
             Command::Route(command) => command.run(global).await,
             Command::TcpRoute(command) => command.run(global).await,
             Command::Upstream(command) => command.run(global).await,
+            Command::Registry(verb) => verb.run(global).await,
             Command::Consumer(verb) => verb.run(global).await,
             Command::Policy(verb) => verb.run(global).await,
             Command::Group(verb) => verb.run(global).await,
@@ -444,6 +449,8 @@ mod tests {
             "targets --upstream orders",
             "upstream drain orders 10.0.1.11:8080 --timeout 5m -m deploy",
             "upstream undrain orders 10.0.1.11:8080",
+            "upstream register jobs 10.0.5.7:8080 --ttl 30s",
+            "upstream deregister jobs 10.0.5.7:8080 --timeout 5m",
             "usage --policy monthly -o json",
             "schema config",
             "waf explain 9c1e04b7d25fa630-18",

@@ -50,6 +50,8 @@ pub(crate) struct Client {
     /// Empty for the local socket.
     pub(crate) addresses: Addresses,
     timeout: Duration,
+    /// True if the client reads the cluster's status while a change is slow.
+    watches_status: bool,
 }
 
 enum Transport {
@@ -100,7 +102,12 @@ impl Download {
 impl Client {
     /// Creates a client for the node with this local socket.
     pub(crate) fn socket(path: PathBuf, timeout: Duration) -> Self {
-        Self { transport: Transport::Socket(path), addresses: Addresses::default(), timeout }
+        Self {
+            transport: Transport::Socket(path),
+            addresses: Addresses::default(),
+            timeout,
+            watches_status: true,
+        }
     }
 
     /// Creates a client for the cluster of this context.
@@ -129,14 +136,21 @@ impl Client {
             .map_err(|error| Failure::refused(error.to_string()))?
             .with_root_certificates(roots)
             .with_no_client_auth();
+        // Without a token, each request for the status would be listed as refused.
+        let watches_status = token.is_some();
         let transport =
             Transport::Network { token, ca: context.ca.clone(), tls: TlsConnector::from(Arc::new(config)) };
-        Ok(Self { transport, addresses: Addresses::new(context.addresses.clone()), timeout })
+        Ok(Self { transport, addresses: Addresses::new(context.addresses.clone()), timeout, watches_status })
     }
 
     /// Replaces the timeout for a response.
     pub(crate) fn with_timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
+    }
+
+    /// Returns a client for a token that may not read the cluster's status.
+    pub(crate) fn without_status(self) -> Self {
+        Self { watches_status: false, ..self }
     }
 
     /// The CA certificate with which this client verifies nodes. `None` for the local socket.
@@ -253,8 +267,7 @@ impl Client {
         let order = if self.is_local() { vec!["the socket".to_owned()] } else { self.addresses.order() };
         let mut reasons = Vec::new();
         let mut sent = false;
-        // Without a token, each request for the status would be listed as refused.
-        let watches = write && !matches!(self.transport, Transport::Network { token: None, .. });
+        let watches = write && self.watches_status;
         for address in &order {
             let progress = Progress::new();
             let attempt = async {

@@ -24,6 +24,7 @@ pub(crate) mod limits;
 pub(crate) mod login;
 pub(crate) mod object;
 pub(crate) mod policy;
+pub(crate) mod registry;
 pub(crate) mod request;
 pub(crate) mod requirement;
 mod reset;

@@ -10,6 +10,7 @@ mod doctor;
 mod explain;
 mod history;
 mod keys;
+mod leases;
 mod login;
 mod node;
 mod objects;
@@ -33,9 +34,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::{
-    cache::*, certificates::*, cluster::*, doctor::*, explain::*, history::*, keys::*, login::*, node::*,
-    objects::*, openapi::*, operation::*, parameters::*, report::*, requests::*, rollouts::*, session::*,
-    tap::*, targets::*, traffic::*, trial::*, waf::*,
+    cache::*, certificates::*, cluster::*, doctor::*, explain::*, history::*, keys::*, leases::*, login::*,
+    node::*, objects::*, openapi::*, operation::*, parameters::*, report::*, requests::*, rollouts::*,
+    session::*, tap::*, targets::*, traffic::*, trial::*, waf::*,
 };
 pub use crate::event::Verb;
 use crate::{Kind, Name, NodeId, Revision, Violation, revocation::RevokedTokens};

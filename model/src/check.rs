@@ -12,11 +12,14 @@ mod compose;
 mod floating_ip;
 mod health;
 mod overlap;
+mod ownership;
 mod path;
 mod references;
+mod registry;
 mod replaced;
 mod requirement;
 mod route;
+mod target;
 mod tcp_route;
 mod text;
 mod transport;
@@ -25,13 +28,14 @@ mod upstream;
 use std::fmt;
 
 pub use self::floating_ip::{floating_ips_of_members, member_addresses};
+pub use self::ownership::ownership;
 pub(crate) use self::references::references_of;
 pub use self::references::{outside_references, upstreams_only_for_sinks};
 pub use self::text::{PROTECTED_HEADERS, REGEX_LEVELS_MAX, regex_error};
 pub use crate::violation::VIOLATIONS_MAX;
 use crate::{
     Change, Config, Kind, Name, Op, PolicyCatalog, Violation, file_set, floating_ip::FLOATING_IPS_MAX,
-    named_secret, requirement::REQUIREMENTS_MAX, revocation, schema, sink, sso,
+    named_secret, registry::REGISTRIES_MAX, requirement::REQUIREMENTS_MAX, revocation, schema, sink, sso,
 };
 
 /// The maximum number of objects of most kinds.
@@ -47,6 +51,7 @@ fn count_max(kind: Kind) -> usize {
         Kind::Requirement => REQUIREMENTS_MAX,
         Kind::FloatingIp => FLOATING_IPS_MAX,
         Kind::Sso => sso::SSO_MAX,
+        Kind::Registry => REGISTRIES_MAX,
         _ => OBJECTS_MAX,
     }
 }
@@ -84,6 +89,13 @@ impl Violations {
         }
     }
 
+    /// Adds a violation for each of the fields that is set. Its location begins with `prefix`.
+    fn refuse_fields(&mut self, prefix: &str, fields: &[(&str, bool)], message: &str) {
+        for (field, _) in fields.iter().filter(|(_, is_set)| *is_set) {
+            self.add(format_args!("{prefix}{field}"), message);
+        }
+    }
+
     /// True if further violations are not reported.
     fn is_full(&self) -> bool {
         self.list.len() >= VIOLATIONS_MAX
@@ -100,7 +112,7 @@ impl Violations {
 /// The cost is proportional to the size of the change, with these exceptions: if an object is
 /// deleted, all possible references to it are checked; a new route is compared with the routes that
 /// may take the same requests; if an upstream uses TLS, all TCP routes are checked; and if it has a
-/// token or headers, all routes.
+/// token or headers, all routes. If a registry changes, all upstreams are checked.
 pub fn check(config: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> Vec<Violation> {
     check_applied(&config.with_ops(&change.ops), change, catalog)
 }
@@ -120,8 +132,15 @@ pub fn check_applied(after: &Config, change: &Change, catalog: &dyn PolicyCatalo
             violations.add(path, message);
         }
         check_object(after, *kind, name, &mut violations);
+        let has_origin = matches!(kind, Kind::Route | Kind::TcpRoute) && value["kubernetes"].is_object();
+        if has_origin && !name.belongs_to_controller() {
+            violations.add("kubernetes", "is only for the routes that a controller generates: delete it");
+        }
     }
+    ownership::check_uses(after, change, &mut violations);
     references::check(after, change, catalog, &mut violations);
+    registry::check_secrets(after, change, &mut violations);
+    target::check_services(after, change, &mut violations);
     replaced::check(after, change, &mut violations);
     tcp_route::check_upstreams(after, change, &mut violations);
     overlap::check(after, change, &mut violations);
@@ -148,6 +167,7 @@ fn check_object(config: &Config, kind: Kind, name: &Name, violations: &mut Viola
         Kind::FloatingIp => {
             floating_ip::check(config, name, config.floating_ips.get(name)?.spec.ip, violations)
         }
+        Kind::Registry => registry::check(name, &config.registries.get(name)?.spec, violations),
         Kind::Consumer => route::check_labels(&config.consumers.get(name)?.spec.labels, violations),
         Kind::Policy | Kind::Group | Kind::Key | Kind::RotatingKey | Kind::Sink => {}
         Kind::Secret | Kind::Revocation | Kind::Schema | Kind::RuleSet | Kind::Sso => {}

@@ -17,7 +17,7 @@ pub use self::{
 };
 pub use crate::redacted::Secret;
 use crate::{
-    Drains, NodeId,
+    Drains, Leases, Name, NodeId,
     feature::FeatureLevel,
     orders::Orders,
     rollout::{Canaries, DefaultGuard},
@@ -69,6 +69,8 @@ pub struct Cluster {
     pub freeze: Option<ConfigFreeze>,
     /// The targets that get no new requests.
     pub drains: Drains,
+    /// The targets that have registered themselves.
+    pub leases: Leases,
     /// The guard of changes that don't name their own.
     pub default_guard: Option<DefaultGuard>,
     /// The progress of canaries.
@@ -144,10 +146,13 @@ pub struct JoinToken {
     pub used_by: BTreeSet<NodeId>,
 }
 
-/// The role of an admin token. Each role includes the permissions of the roles before it.
+/// The role of an admin token. From `viewer` on, each role includes the permissions of the roles
+/// before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
+    /// May only register and deregister the targets of one upstream.
+    Registrar,
     /// May read the config, statistics and the audit log, without credentials.
     Viewer,
     /// May also change the configuration.
@@ -171,6 +176,9 @@ pub struct AdminToken {
     pub digest: String,
     /// The role of the token.
     pub role: Role,
+    /// The upstream of a registrar.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upstream: Option<Name>,
     /// The name of the owner, for the audit log.
     pub label: String,
     /// When the token expires, in milliseconds since the Unix epoch.

@@ -10,8 +10,9 @@ use serde::de::DeserializeOwned;
 pub(crate) use self::alias::Aliases;
 pub use crate::entry::StoredObject;
 use crate::{
-    Certificate, Consumer, Drains, Entry, FileSet, FloatingIp, Group, Key, Kind, Name, NamedSecret, Objects,
-    Policy, Requirement, Revision, Revocation, RotatingKey, Route, Sink, Sso, TcpRoute, Upstream,
+    Certificate, Consumer, Drains, Entry, FileSet, FloatingIp, Group, Key, Kind, Leases, Name, NamedSecret,
+    Objects, Policy, Registry, Requirement, Revision, Revocation, RotatingKey, Route, Sink, Sso, TcpRoute,
+    Upstream,
     claims::{self, Claims},
     key::{Keys, StoredKey},
     removed,
@@ -97,6 +98,8 @@ pub struct Config {
     pub floating_ips: Objects<FloatingIp>,
     /// Identity providers for the logins of admins.
     pub sso: Objects<Sso>,
+    /// Kubernetes clusters and Consul datacenters that provide targets.
+    pub registries: Objects<Registry>,
     /// Objects from a newer version that this version cannot parse. A node that has any continues
     /// to serve its last Plan.
     pub unreadable: OrdMap<(Kind, Name), UnreadableObject>,
@@ -104,6 +107,8 @@ pub struct Config {
     pub cluster_secrets: Option<Arc<Secrets>>,
     /// The drains of the cluster. Like its secrets, they change without a new revision.
     pub drains: Drains,
+    /// The targets that have registered themselves. They also change without a new revision.
+    pub leases: Leases,
     /// The progress of canaries. It also changes without a new revision.
     pub canaries: Canaries,
     /// The revision whose changes this config leaves out, because another node serves them first.
@@ -140,6 +145,7 @@ macro_rules! with_objects {
             Kind::Requirement => { let $map = $($config)+.requirements; $use }
             Kind::FloatingIp => { let $map = $($config)+.floating_ips; $use }
             Kind::Sso => { let $map = $($config)+.sso; $use }
+            Kind::Registry => { let $map = $($config)+.registries; $use }
         }
     };
 }
@@ -194,6 +200,8 @@ impl Config {
         change_aliases: fn(&mut Aliases, &Name, &[String]),
     ) {
         match kind {
+            // These may overlap with any route, because their rank decides.
+            Kind::Route | Kind::TcpRoute if name.belongs_to_controller() => {}
             Kind::Route if let Some(entry) = self.routes.get(name) => {
                 let mut hashes = claims::route_claims(&entry.spec).map(|claim| claim.hash);
                 change_claims(&mut self.claims, name, &mut hashes);
@@ -213,8 +221,8 @@ impl Config {
     }
 
     /// Returns this configuration with those parts of a newer one that can revoke access: API keys,
-    /// consumers, revocations, and the keys for tokens and sessions. The drains and the progress of
-    /// canaries are also the newer ones.
+    /// consumers, revocations, and the keys for tokens and sessions. The drains, the leases and the
+    /// progress of canaries are also the newer ones.
     #[must_use]
     pub fn with_callers_of(&self, newer: &Self) -> Self {
         Self {
@@ -225,6 +233,7 @@ impl Config {
             rotating_keys: newer.rotating_keys.clone(),
             cluster_secrets: newer.cluster_secrets.clone(),
             drains: newer.drains.clone(),
+            leases: newer.leases.clone(),
             canaries: newer.canaries.clone(),
             ..self.clone()
         }

@@ -117,6 +117,11 @@ impl Serialize for SortedKeys<'_> {
     }
 }
 
+/// Returns the names of the objects of this kind that no controller owns.
+fn names_for_documents(config: &Config, kind: Kind) -> impl Iterator<Item = Name> {
+    config.names(kind).into_iter().filter(|name| !name.belongs_to_controller())
+}
+
 impl Document {
     /// Parses a YAML or JSON document strictly, and returns all errors.
     pub fn read(text: &str) -> Result<Self, Vec<Violation>> {
@@ -192,11 +197,11 @@ impl Document {
     }
 
     /// Exports the configuration as a document that [`Document::read`] accepts. Only
-    /// the kinds of objects that people write in documents are included.
+    /// the kinds of objects that people write in documents are included, and no objects of controllers.
     pub fn export(config: &Config) -> Value {
         let mut top = Map::from_iter([("version".to_owned(), Value::from(DOCUMENT_VERSION))]);
         for kind in DOCUMENT_KINDS {
-            let objects = config.names(kind).into_iter().filter_map(|name| {
+            let objects = names_for_documents(config, kind).filter_map(|name| {
                 let stored = config.get(kind, &name)?;
                 Some((name.to_string(), serde_json::from_slice(&stored.doc).ok()?))
             });
@@ -209,7 +214,8 @@ impl Document {
     }
 
     /// Returns the change that makes `config` match this document. With `prune`, objects that are
-    /// not in the document are deleted, but only of the kinds that documents can have.
+    /// not in the document are deleted, but only of the kinds that documents can have, and never
+    /// those of controllers.
     pub fn change(&self, config: &Config, prune: bool) -> Change {
         let mut ops = Vec::new();
         for ((kind, name), doc) in &self.objects {
@@ -219,9 +225,7 @@ impl Document {
         }
         // Delete objects before the objects that they refer to.
         for kind in DOCUMENT_KINDS.into_iter().rev().filter(|_| prune) {
-            let gone = config
-                .names(kind)
-                .into_iter()
+            let gone = names_for_documents(config, kind)
                 .filter(|name| !self.objects.contains_key(&(kind, name.clone())));
             ops.extend(gone.map(|name| Op::Delete { kind, name }));
         }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Kind, Name, Revision,
     cluster::{ClusterChange, Role},
+    controller::AUTHOR_PREFIX,
     orders::OrderChange,
     rollout::GuardReport,
 };
@@ -86,6 +87,12 @@ impl Action {
             guard: None,
         }
     }
+
+    /// Returns the registry whose controller is the `author` of this action. A request to the admin
+    /// API has a role, so it never counts as a controller's, whatever the label of its token is.
+    pub fn controller<'a>(&self, author: &'a str) -> Option<&'a str> {
+        author.strip_prefix(AUTHOR_PREFIX).filter(|_| self.role.is_none())
+    }
 }
 
 /// The name of an object that an action has changed. Its content is never in an [`Event`].
@@ -127,6 +134,13 @@ impl ClusterChange {
             }
             Self::Drain { upstream, address } | Self::Undrain { upstream, address } => {
                 [one("target", address.clone()), vec![Subject::object(Kind::Upstream, upstream)]].concat()
+            }
+            Self::Register { upstream, address, .. } | Self::Deregister { upstream, address } => {
+                [one("target", address.to_string()), vec![Subject::object(Kind::Upstream, upstream)]].concat()
+            }
+            Self::ExpireLeases { upstream, addresses, .. } => {
+                let targets = addresses.iter().flat_map(|address| one("target", address.to_string()));
+                targets.chain([Subject::object(Kind::Upstream, upstream)]).collect()
             }
             Self::SetCanary { route, .. } => vec![Subject::object(Kind::Route, route)],
             Self::ResetUsage { keys } => {
@@ -180,6 +194,13 @@ pub struct Event {
     pub revision: Option<Revision>,
 }
 
+impl Event {
+    /// True if a controller has made this change.
+    pub fn is_by_controller(&self) -> bool {
+        self.action.controller(&self.author).is_some()
+    }
+}
+
 /// Checks a message about a change.
 ///
 /// # Errors
@@ -210,6 +231,16 @@ mod tests {
         for bad in ["a\nb", "\u{1b}[2J", "a\u{0}"] {
             assert!(check_message(bad).unwrap_err().contains("control characters"), "{bad:?}");
         }
+    }
+
+    #[test]
+    fn a_label_does_not_make_a_request_a_controllers() {
+        let action = Action::of_cluster("", String::new());
+        assert_eq!(
+            (action.controller("kubernetes:prod"), action.controller("cluster")),
+            (Some("prod"), None)
+        );
+        assert_eq!(Action { role: Some(Role::Admin), ..action }.controller("kubernetes:prod"), None);
     }
 
     #[test]

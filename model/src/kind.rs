@@ -12,7 +12,8 @@ pub const OBJECT_BYTES_MAX: usize = 64 << 10;
 pub(crate) const DOCUMENT_VERSION: u64 = 1;
 /// The kinds of objects in a document. The others contain secrets, are generated or grant
 /// access to the admin API, so they have their own commands.
-pub(crate) const DOCUMENT_KINDS: [Kind; 9] = [
+pub(crate) const DOCUMENT_KINDS: [Kind; 10] = [
+    Kind::Registry,
     Kind::Upstream,
     Kind::Policy,
     Kind::Group,
@@ -78,6 +79,8 @@ pub enum Kind {
     FloatingIp,
     /// [`Sso`](crate::Sso).
     Sso,
+    /// [`Registry`](crate::Registry).
+    Registry,
 }
 
 /// Calls the macro `$use` with the name of the type of a kind's objects.
@@ -100,6 +103,7 @@ macro_rules! with_type {
             Kind::Requirement => $use!(Requirement),
             Kind::FloatingIp => $use!(FloatingIp),
             Kind::Sso => $use!(Sso),
+            Kind::Registry => $use!(Registry),
         }
     };
 }
@@ -108,8 +112,8 @@ pub(crate) use with_type;
 
 impl Kind {
     /// All kinds. Objects of a kind refer only to objects of earlier kinds, except that upstreams
-    /// refer to certificates, upstreams and policies to secrets, and policies to groups, consumers and
-    /// file sets.
+    /// refer to certificates and registries, upstreams and policies to secrets, and policies to groups,
+    /// consumers and file sets.
     pub const ALL: [Self; Kind::VARIANTS.len()] = *Self::VARIANTS.first_chunk().expect("the same length");
 
     /// Returns the singular, for messages and commands.
@@ -137,6 +141,7 @@ impl Kind {
             Self::Requirement => "requirements",
             Self::FloatingIp => "floating_ips",
             Self::Sso => "sso",
+            Self::Registry => "registries",
         }
     }
 

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use crate::{
     Compose, Name,
+    controller::KubernetesOrigin,
     defaults::is_default,
     pattern,
     policy::{POLICIES_MAX, Reference},
@@ -48,7 +49,8 @@ const BODY_BYTES_MAX: usize = 24 << 10;
 /// 4. whether the match has a scheme, listener or port
 /// 5. whether the match has a method
 /// 6. the number of headers, then the number of query parameters
-/// 7. the age of the route (the oldest is used), then its name
+/// 7. a route from `gwctl` before a route from Kubernetes
+/// 8. the age of the route (the oldest is used), then its name
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[schemars(extend("anyOf" = [
     {"required": ["upstream"]}, {"required": ["upstreams"]}, {"required": ["redirect"]}, {"required": ["respond"]},
@@ -121,6 +123,10 @@ pub struct Route {
     /// Send requests to several upstreams, and build one response from theirs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compose: Option<Box<Compose>>,
+    /// The rule in Kubernetes from which the controller has generated this route. Nobody else can
+    /// set it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kubernetes: Option<Box<KubernetesOrigin>>,
 }
 
 /// The labels of a route or consumer, by their names.
@@ -279,7 +285,11 @@ pub enum ValueMatch {
 #[serde(expecting = "an upstream with its weight, as {upstream: orders, weight: 90}")]
 pub struct SplitUpstream {
     /// Name of the upstream.
-    pub upstream: Name,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upstream: Option<Name>,
+    /// Answers this share of the requests with a fixed response, instead of `upstream`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub respond: Option<Box<Respond>>,
     /// Its weight compared with the others. With 0, it gets no requests.
     #[serde(default = "WeightedUpstream::weight_default")]
     pub weight: u16,
@@ -361,7 +371,7 @@ impl Route {
     /// Returns the upstreams to which the route forwards requests, including its canary.
     pub fn forwards_to(&self) -> impl Iterator<Item = &Name> {
         let canary = self.canary.iter().map(|canary| &canary.upstream);
-        self.upstream.iter().chain(canary).chain(self.upstreams.iter().map(|one| &one.upstream))
+        self.upstream.iter().chain(canary).chain(self.upstreams.iter().flat_map(|one| &one.upstream))
     }
 
     /// Returns the route's upstreams, each with the name of the composition step that uses it, or
@@ -380,7 +390,7 @@ impl Route {
             .upstream
             .iter_mut()
             .chain(canary)
-            .chain(self.upstreams.iter_mut().map(|one| &mut one.upstream));
+            .chain(self.upstreams.iter_mut().flat_map(|one| &mut one.upstream));
         let steps = self.compose.iter_mut().flat_map(|compose| &mut compose.steps);
         let steps = steps.map(|(name, step)| (name.as_str(), &mut step.upstream));
         upstreams.map(|upstream| ("", upstream)).chain(steps)

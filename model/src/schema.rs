@@ -124,6 +124,7 @@ fn description(kind: Kind) -> &'static str {
         Kind::Requirement => "Policies that requests need, whichever route takes them, by name.",
         Kind::FloatingIp => "IP addresses that move to another node if their node fails, by name.",
         Kind::Sso => "Identity providers for the logins of admins, by name.",
+        Kind::Registry => "Kubernetes clusters and Consul datacenters that provide targets, by name.",
     }
 }
 

@@ -71,6 +71,7 @@ pub fn list(
         feature_level: _,
         freeze: _,
         drains: _,
+        leases: _,
         default_guard: _,
         canaries: _,
     } = cluster;
@@ -110,7 +111,8 @@ pub fn list(
             | Kind::Consumer
             | Kind::Route
             | Kind::TcpRoute
-            | Kind::Sink => {
+            | Kind::Sink
+            | Kind::Registry => {
                 let names =
                     config.names_after(kind, "").filter(|name| has_credential(config, catalog, kind, name));
                 with_credentials.extend(names.map(|name| format!("{kind} {name}")));

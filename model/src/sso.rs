@@ -60,7 +60,7 @@ pub struct SsoGrant {
     /// A condition on `claims`, such as `'platform' in claims.groups`. It is false if it fails.
     #[schemars(length(min = 1), extend("x-text" = "plain"))]
     pub when: String,
-    /// The role of the token.
+    /// The role of the token. It can't be `registrar`.
     pub role: Role,
 }
 

@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use crate::route::PROXY_TLS;
-use crate::{Name, defaults::is_default, pattern, route::WeightedUpstream};
+use crate::{Name, controller::KubernetesOrigin, defaults::is_default, pattern, route::WeightedUpstream};
 
 pub(crate) const LISTENERS_MAX: usize = 64;
 pub(crate) const HOSTS_MAX: usize = 1_000;
@@ -48,6 +48,9 @@ pub struct TcpRoute {
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(range(max = 16_777_216))]
     pub connections_max: u32,
+    /// The TLSRoute from which the controller has generated this route. Nobody else can set it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kubernetes: Option<Box<KubernetesOrigin>>,
 }
 
 impl Default for TcpRoute {
@@ -59,6 +62,7 @@ impl Default for TcpRoute {
             upstreams: Vec::new(),
             idle_timeout: Duration::from_secs(3_600),
             connections_max: 0,
+            kubernetes: None,
         }
     }
 }

@@ -10,6 +10,7 @@ mod protocol;
 mod proxy_protocol;
 mod retry;
 mod sticky;
+mod target;
 mod timeout;
 mod tls;
 mod token;
@@ -19,7 +20,7 @@ use std::{collections::BTreeMap, time::Duration};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Kind, TextOrSecret, defaults::is_default, pattern, policy::Reference, text_or_secret};
+use crate::{Kind, TextOrSecret, defaults::is_default, policy::Reference, text_or_secret};
 
 pub use balance::{Balance, HashKey, Hashing};
 pub use condition::Condition;
@@ -31,6 +32,7 @@ pub use protocol::Protocol;
 pub use proxy_protocol::ProxyProtocol;
 pub use retry::{Backoff, Budget, Retry};
 pub use sticky::{SameSite, Sticky};
+pub use target::Target;
 pub use timeout::Timeout;
 pub use tls::{SniFrom, TlsVersion, UpstreamTls};
 pub use token::{ClientMethod, ProviderTls, TokenClient, UpstreamToken};
@@ -168,35 +170,5 @@ impl Upstream {
             Protocol::Http2 => true,
             Protocol::Auto => self.tls.is_some(),
         }
-    }
-}
-
-/// A target of an upstream.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(expecting = "a target, as {address: \"10.0.1.11:8080\"}")]
-pub struct Target {
-    /// `host:port` with an IPv4 address, an IPv6 address in brackets, or a DNS name. Requests to a
-    /// DNS name are distributed over all of its addresses. Or the name of a service, for example
-    /// `_http._tcp.orders`: its SRV records define hosts, ports, priorities and weights (RFC 2782).
-    #[schemars(pattern(pattern::ADDRESS), example = "10.0.1.11:8080", extend("x-text" = "plain"))]
-    pub address: String,
-    /// The target's weight compared with the others. With 0, it gets only the clients with its
-    /// sticky cookie. For a DNS name, each address has this weight.
-    #[serde(default = "Target::weight_default")]
-    pub weight: u16,
-    /// Targets with a higher number only get requests that the targets with lower numbers cannot
-    /// handle. The default is `0`.
-    #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(range(max = 127))]
-    pub priority: u16,
-    /// The zone of the target. A node prefers targets in its own zone (setting `zone`).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 63), extend("x-text" = "plain"))]
-    pub zone: Option<String>,
-}
-
-impl Target {
-    fn weight_default() -> u16 {
-        1
     }
 }

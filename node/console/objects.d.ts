@@ -46,6 +46,7 @@ export interface Specs {
   sinks: object;
   requirements: object;
   floating_ips: object;
+  registries: object;
   certificates: ShownCertificate;
   secrets: object;
   schemas: ShownFiles;

@@ -4,12 +4,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use gateway::Gateway;
 use model::{
     Config, Dependencies, Kind, Name, PolicyCatalog, Revision, Route, config::StoredObject, rollout::Reason,
 };
 use raft::{Difference, Past};
 use serde_json::Value;
 use traffic::{Harm, Symptom};
+
+use crate::node::Node;
 
 /// The fields of a route that select its requests, as JSON pointers.
 const MATCH_FIELDS: &[&str] = &["/hosts", "/match"];
@@ -116,6 +119,12 @@ impl Change {
         }
     }
 
+    /// True if the harm comes from targets that have changed by themselves after this change.
+    pub(crate) fn is_excused_by_targets(&self, node: &Node, past: &Past, harm: &Harm) -> bool {
+        let upstream = harm.failure.upstream.as_deref().and_then(|name| Name::new(name).ok());
+        upstream.is_some_and(|upstream| have_targets_changed(node, past, &upstream, self.revision))
+    }
+
     /// True if the change was meant to have this effect: it names the refused consumer, or the route's own
     /// action is to redirect.
     pub(crate) fn intends(&self, config: &Config, route: &str, harm: &Harm) -> bool {
@@ -179,6 +188,13 @@ impl Change {
             _ => true,
         })
     }
+}
+
+/// True if a source, a lease or a drain has changed the targets of an upstream after a revision.
+pub(crate) fn have_targets_changed(node: &Node, past: &Past, upstream: &Name, revision: Revision) -> bool {
+    let Ok(plan) = node.with_gateway(Gateway::plan) else { return false };
+    let changed_ms = plan.upstream(upstream).map_or(0, |upstream| upstream.targets_changed_ms);
+    past.history.event_of(revision).is_some_and(|event| event.at_ms < changed_ms)
 }
 
 fn upstreams_of(route: &Route) -> impl Iterator<Item = &str> {

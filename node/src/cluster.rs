@@ -9,6 +9,7 @@ pub(crate) mod floating_ips;
 pub(crate) mod gossip;
 pub(crate) mod health_gossip;
 pub(crate) mod join;
+pub(crate) mod leases;
 pub(crate) mod member;
 pub(crate) mod peer_service;
 pub(crate) mod reachability;

@@ -14,6 +14,7 @@ mod dependents;
 mod disk;
 mod files;
 mod floating_ips;
+mod held;
 mod members;
 mod names;
 mod outages;
@@ -89,7 +90,7 @@ impl CheckContext<'_> {
 }
 
 /// All checks of a single node.
-const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 18] = [
+const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 19] = [
     members::check,
     members::check_voters,
     members::check_crash,
@@ -99,6 +100,7 @@ const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 18] = [
     floating_ips::check,
     floating_ips::check_standbys,
     names::check,
+    held::check,
     targets::check,
     providers::check,
     canaries::check,

@@ -72,7 +72,7 @@ impl Admin {
 
     /// The part of the token that is stored.
     pub fn stored(&self, role: Role, label: String, expires_at_ms: Option<u64>) -> AdminToken {
-        AdminToken { digest: sha256_hex(self.secret.as_bytes()), role, label, expires_at_ms }
+        AdminToken { digest: sha256_hex(self.secret.as_bytes()), role, upstream: None, label, expires_at_ms }
     }
 }
 

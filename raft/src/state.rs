@@ -28,7 +28,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 pub(crate) use self::encoding::{object_record, stored_object};
 use self::{
-    cluster::{cluster_parts, has_long_id, login_part, secrets},
+    cluster::{cluster_parts, has_long_id, lease_part, login_part, secrets},
     history::{Applied, History, HistoryKey, Past},
     outcomes::{Outcomes, StoredOutcome},
     record::{OutcomeRecord, Step},
@@ -98,6 +98,7 @@ pub(crate) fn kind_byte(kind: Kind) -> u8 {
         Kind::Requirement => 15,
         Kind::FloatingIp => 16,
         Kind::Sso => 17,
+        Kind::Registry => 18,
     }
 }
 
@@ -226,6 +227,7 @@ impl State {
                 });
                 self.config.cluster_secrets = secrets(&self.cluster);
                 self.config.drains = self.cluster.drains.clone();
+                self.config.leases = self.cluster.leases.clone();
                 self.advance_unconfirmed(change, request, &mut touched);
                 Response::Cluster(outcome)
             }
@@ -298,6 +300,7 @@ impl State {
     /// Changes the cluster state, and adds the records that have changed to `steps`.
     fn change_cluster<T>(&mut self, steps: &mut Vec<Step>, change: impl FnOnce(&mut Cluster) -> T) -> T {
         let (before, logins) = (cluster_parts(&self.cluster), self.cluster.logins.clone());
+        let leases = self.cluster.leases.clone();
         let changed = change(Arc::make_mut(&mut self.cluster));
         let after = cluster_parts(&self.cluster);
         for part in before.keys().filter(|part| !after.contains_key(*part)) {
@@ -310,6 +313,14 @@ impl State {
         }
         for (id, login) in logins.changes(&self.cluster.logins) {
             steps.push(Step::set(key(CLUSTER, &login_part(id)), login.map(json)));
+        }
+        for (upstream, address, _) in leases.difference(&self.cluster.leases) {
+            if self.cluster.leases.find(upstream, address).is_none() {
+                steps.push(Step::Delete(key(CLUSTER, &lease_part(upstream, address))));
+            }
+        }
+        for lease @ (upstream, address, _) in self.cluster.leases.difference(&leases) {
+            steps.push(Step::set(key(CLUSTER, &lease_part(upstream, address)), Some(json(&lease))));
         }
         changed
     }
@@ -367,7 +378,7 @@ mod tests {
         let change = |base, ops| Command::Change(Change { base: Revision(base), ops });
         let log_in = |id: &str, sso: &str| {
             let (digest, label) = (String::new(), id.to_owned());
-            let token = AdminToken { digest, role: Role::Admin, label, expires_at_ms: None };
+            let token = AdminToken { digest, role: Role::Admin, upstream: None, label, expires_at_ms: None };
             let login = Login { token, sso: name(sso), sso_changed: Revision(1), number: 0 };
             Command::Cluster(ClusterChange::LogIn { id: id.to_owned(), login })
         };

@@ -13,7 +13,7 @@ use crate::{command::schema::guide, text::wrap};
 /// The headings of the help, each with its commands. All other commands follow at the end.
 const GROUPS: [(&str, &str); 5] = [
     ("Diagnosis", "doctor top traffic request requests tap targets limits usage cache waf console"),
-    ("Routing", "route tcp-route upstream policy requirement certificate schema rule-set sink"),
+    ("Routing", "route tcp-route upstream registry policy requirement certificate schema rule-set sink"),
     ("Access", "consumer group key secret revocation issuer"),
     ("Config", "plan apply export edit import history diff revert rollback confirm rollout"),
     ("Cluster", "cluster floating-ip token sso login logout context audit"),

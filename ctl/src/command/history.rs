@@ -43,7 +43,7 @@ pub(crate) struct Range {
     /// Only events that are newer than this, such as `1d` or `2h`.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     since: Option<Duration>,
-    /// Only events by the owner of this admin token.
+    /// Only events by the owner of this admin token, or by the controller `kubernetes:REGISTRY`.
     #[arg(long, value_name = "LABEL")]
     by: Option<String>,
     /// Maximum number of events to list.
@@ -97,6 +97,9 @@ struct ObjectName {
     /// Only changes of this floating IP.
     #[arg(long, value_name = "NAME")]
     floating_ip: Option<Name>,
+    /// Only changes of this registry.
+    #[arg(long, value_name = "NAME")]
+    registry: Option<Name>,
 }
 
 impl History {
@@ -118,6 +121,7 @@ impl History {
             sink: self.object.sink,
             requirement: self.object.requirement,
             floating_ip: self.object.floating_ip,
+            registry: self.object.registry,
         };
         let report = client.call(&list).await?;
         output::print(global.output, &report, |report| {

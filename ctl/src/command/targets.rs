@@ -39,9 +39,12 @@ impl Targets {
 
 fn format_health(health: &TargetHealthReport, names: &NodeNames) -> String {
     let items = &health.items;
-    let mut table = Columns::new(items)
-        .column("UPSTREAM", |item| &item.upstream)
-        .column("TARGET", |item| &item.target)
+    let mut table =
+        Columns::new(items).column("UPSTREAM", |item| &item.upstream).column("TARGET", |item| &item.target);
+    if items.iter().any(|item| !matches!(item.source.as_str(), "" | "config" | "dns")) {
+        table = table.column("SOURCE", |item| &item.source);
+    }
+    table = table
         .column("WEIGHT", |item| item.weight)
         .column("OPEN", |item| item.open_requests)
         .column("STATE", format_state);

@@ -3,6 +3,7 @@
 use base::clock;
 use clap::{Subcommand, ValueEnum};
 use model::{
+    Name,
     api::{AdminTokenRequest, CreateAdminToken, DeleteAdminToken, ListAdminTokens, NewAdminToken, TokenInfo},
     cluster::Role,
 };
@@ -27,6 +28,8 @@ use crate::{
 /// The role of a token.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub(crate) enum RoleName {
+    /// Only register and deregister the targets of `--upstream`.
+    Registrar,
     /// Read the config, statistics and the audit log, without credentials.
     Viewer,
     /// Also change the configuration.
@@ -76,6 +79,9 @@ pub(crate) enum Command {
         /// Role of the token.
         #[arg(long, value_enum)]
         role: RoleName,
+        /// For the role registrar: the upstream whose targets the token may register.
+        #[arg(long, value_name = "NAME")]
+        upstream: Option<Name>,
         /// Name of the owner, for the audit log.
         #[arg(long)]
         label: String,
@@ -98,8 +104,9 @@ impl Command {
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
         match self {
-            Self::Create { role, label, ttl } => {
+            Self::Create { role, upstream, label, ttl } => {
                 let role = match role {
+                    RoleName::Registrar => Role::Registrar,
                     RoleName::Viewer => Role::Viewer,
                     RoleName::Operator => Role::Operator,
                     RoleName::Admin => Role::Admin,
@@ -109,7 +116,7 @@ impl Command {
                 let status = status::fetch(&client).await?;
                 let addresses = client.addresses.updated(&client.addresses.order(), &status);
                 let ca = members::ca(&client).await?;
-                let request = AdminTokenRequest { role, label, ttl };
+                let request = AdminTokenRequest { role, upstream, label, ttl };
                 let NewAdminToken { id, token } = client.call_with(&CreateAdminToken {}, &request).await?;
                 let line = line::encode(&Context { addresses: addresses.clone(), token: token.clone(), ca })?;
                 let made = TokenWithContext { id, token, context: line };
@@ -131,11 +138,17 @@ impl Command {
 pub(crate) fn format_table(tokens: &[TokenInfo]) -> String {
     Columns::new(tokens)
         .column("ID", |token| &token.id)
-        .column("ROLE", |token| optional(token.role.map(|role| format!("{role:?}").to_lowercase())))
+        .column("ROLE", |token| optional(format_role(token)))
         .column("LABEL", |token| &token.label)
         .column("USES LEFT", |token| optional(token.uses_left))
         .column("EXPIRES", |token| optional(token.expires_at_ms.map(format_expiry)))
         .text()
+}
+
+/// Formats the role, for example `viewer` or `registrar (jobs)`.
+fn format_role(token: &TokenInfo) -> Option<String> {
+    let upstream = token.upstream.as_ref().map(|name| format!(" ({name})")).unwrap_or_default();
+    Some(format!("{:?}", token.role?).to_lowercase() + &upstream)
 }
 
 /// Formats the time until `at_ms` (milliseconds since the Unix epoch), for example `in 5m`.

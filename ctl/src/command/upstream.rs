@@ -1,12 +1,16 @@
 //! `gwctl upstream`: its commands, options for upstreams, and the columns of the list.
 
 mod drain;
+mod register;
 
 use clap::{Args, Subcommand};
-use model::Kind;
+use model::{Kind, upstream::Target};
 use serde_json::{Value, json};
 
-use self::drain::Drain;
+use self::{
+    drain::Drain,
+    register::{Host, Register},
+};
 use crate::{
     command::{
         object::{Spec, Verbs},
@@ -35,6 +39,12 @@ pub(crate) enum Command {
     /// Send requests to a drained target again.
     #[command(before_help = drain::UNDRAIN_EXAMPLES)]
     Undrain(Drain),
+    /// Register a target and renew its lease. At SIGTERM or Ctrl-C, deregister it.
+    #[command(before_help = register::REGISTER_EXAMPLES)]
+    Register(Register),
+    /// End the lease of a target, and wait until its open requests have completed on all nodes.
+    #[command(before_help = register::DEREGISTER_EXAMPLES)]
+    Deregister(Host),
 }
 
 impl Command {
@@ -44,6 +54,8 @@ impl Command {
             Self::Object(verb) => verb.run(global).await,
             Self::Drain(drain) => Box::pin(drain.begin(global)).await,
             Self::Undrain(drain) => Box::pin(drain.end(global)).await,
+            Self::Register(register) => Box::pin(register.run(global)).await,
+            Self::Deregister(host) => Box::pin(host.deregister(global)).await,
         }
     }
 }
@@ -128,10 +140,10 @@ Examples:
 
     fn cells(spec: &Value) -> Vec<String> {
         let target = |target: &Value| {
-            let address = target["address"].as_str().unwrap_or_default();
-            match target["weight"].as_u64() {
-                None | Some(1) => address.to_owned(),
-                Some(weight) => format!("{address} (weight {weight})"),
+            let Ok(target) = serde_json::from_value::<Target>(target.clone()) else { return String::new() };
+            match target.weight {
+                1 => target.label().into_owned(),
+                weight => format!("{} (weight {weight})", target.label()),
             }
         };
         let protocol = spec["protocol"].as_str().unwrap_or("http1");

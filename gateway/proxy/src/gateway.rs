@@ -92,7 +92,6 @@ impl Gateway {
         let mut counts: Vec<WorkerCounts> =
             (0..settings.worker_count()).map(|_| Default::default()).collect();
         let (sources, unresolved) = Sources::new();
-        let changes = sources.changes();
         let mut context = CompileContext::new(sources.clone(), settings.options.zone.clone());
         context.connector = Arc::new(settings.options.connector());
         let tls = settings.listen_tls.map(|_| PROXY_TLS.to_owned());
@@ -104,7 +103,7 @@ impl Gateway {
         initial.is_trial = settings.is_trial;
         let plan = Arc::new(ArcSwap::from_pointee(initial));
         let first = config.borrow_and_update().clone();
-        let installer = Installer::new(plan.clone(), registry)?;
+        let installer = Installer::new(plan.clone(), sources.clone(), registry)?;
         let installed = installer.publish.subscribe();
         let (running, ended) = watch::channel(());
         let dns_metrics = sources::DnsMetrics::new(registry)?;
@@ -133,7 +132,7 @@ impl Gateway {
             [server.shared.body_memory.clone(), server.shared.response_memory.clone()],
         )?;
         register_request_memory(registry, server.shared.client.request_budget.clone())?;
-        installer.spawn(config, changes, ended)?;
+        installer.spawn(config, ended)?;
         let started_s = clock::unix_s();
         Ok(Self { server, settings, plan, installed, sources, started_s, _running: running })
     }
@@ -329,9 +328,10 @@ fn register_request_memory(registry: &Registry, budget: RequestBudget) -> Result
     registry.add(MetricType::GAUGE, MEMORY, &[], move || vec![gauge(&[], budget.used_bytes() as f64)])
 }
 
-/// Installs new configs and applies DNS changes.
+/// Installs new configs and applies the changes of sources.
 struct Installer {
     plan: Arc<ArcSwap<Plan>>,
+    sources: Arc<Sources>,
     publish: watch::Sender<Installed>,
     failures: IntCounter,
     /// The revision that could not be installed, or 0 while the latest config is installed.
@@ -339,7 +339,11 @@ struct Installer {
 }
 
 impl Installer {
-    fn new(plan: Arc<ArcSwap<Plan>>, registry: &Registry) -> Result<Self, prometheus::Error> {
+    fn new(
+        plan: Arc<ArcSwap<Plan>>,
+        sources: Arc<Sources>,
+        registry: &Registry,
+    ) -> Result<Self, prometheus::Error> {
         let help = "Configs that could not be installed on this node.";
         let failures = IntCounter::new("phalanx_config_failures_total", help)?;
         let help = "The revision that could not be installed; 0 if none.";
@@ -347,26 +351,31 @@ impl Installer {
         registry.register(Box::new(failures.clone()))?;
         registry.register(Box::new(failed_revision.clone()))?;
         let publish = watch::Sender::new(Installed::new(plan.load().revision()));
-        Ok(Self { plan, publish, failures, failed_revision })
+        Ok(Self { plan, sources, publish, failures, failed_revision })
     }
 
     /// Runs the installer on its own thread, so that compiling a large config delays no request.
     fn spawn(
         self,
         mut config: watch::Receiver<Arc<Config>>,
-        mut sources: watch::Receiver<()>,
         mut ended: watch::Receiver<()>,
     ) -> Result<(), Error> {
-        let runtime = tokio::runtime::Builder::new_current_thread().build().map_err(Error::Worker)?;
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(Error::Worker)?;
+        let mut changes = self.sources.changes();
+        // Sources may have answered since the last refresh.
+        changes.mark_changed();
         let installing = async move {
             loop {
+                let delay = self.sources.next_outdated_in();
                 tokio::select! {
                     // If the config channel is closed, the last config stays in use.
                     Ok(()) = config.changed() => {
                         let newest = config.borrow_and_update().clone();
                         self.install(&newest);
                     }
-                    Ok(()) = sources.changed() => self.refresh(),
+                    Ok(()) = changes.changed() => self.refresh(),
+                    () = tokio::time::sleep(delay.unwrap_or_default()), if delay.is_some() => self.refresh(),
                     _ = ended.changed() => return,
                 }
             }
@@ -383,13 +392,16 @@ impl Installer {
         self.plan.store(Arc::new(new));
     }
 
-    /// Updates the Plan after DNS names have changed, and notifies requests that wait for the first
-    /// addresses.
+    /// Makes one new Plan for all answers that have arrived and all holds that have ended. Notifies the
+    /// requests that wait for the first addresses.
     fn refresh(&self) {
-        let old = self.plan.load_full();
-        let Ok(Some(new)) = panics::catch(|| old.refreshed()) else { return };
+        let (old, outdated) = (self.plan.load_full(), self.sources.take_outdated());
+        if outdated.is_empty() {
+            return;
+        }
+        let Ok(new) = panics::catch(|| old.refreshed(&outdated)) else { return };
         self.activate(&old, new);
-        for upstream in old.upstreams.values().filter(|upstream| upstream.is_resolving) {
+        for upstream in outdated.iter().filter_map(|name| old.upstream(name)) {
             upstream.state.resolved.notify_waiters();
         }
     }

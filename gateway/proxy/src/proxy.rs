@@ -322,10 +322,7 @@ impl<'a> Flow<'a> {
                 }
                 return Ok(self.finish_route_response(route, response));
             }
-            Action::Respond(fixed) => {
-                self.ending.record.trail.is_fixed_response = true;
-                return Ok(self.finish_route_response(route, build_fixed_response(fixed)));
-            }
+            Action::Respond(fixed) => return Ok(self.respond_with(fixed, route, None)),
             Action::Compose(composition) => {
                 let request = ComposedRequest { matched, target, query: query.as_deref(), client, caller };
                 return Box::pin(self.compose(&head, composition, request)).await;
@@ -334,7 +331,11 @@ impl<'a> Flow<'a> {
         if !decrement_max_forwards(&head.method, &mut head.headers) {
             return Ok(self.finish_route_response(route, Response::new(ResponseBody::empty())));
         }
-        let (upstream, split) = self.upstream(route, weighted, head.extensions.get().copied()).await?;
+        let (name, split) = self.choose_upstream(route, weighted, head.extensions.get().copied());
+        if let Some(fixed) = split.and_then(|split| split.respond.as_ref()) {
+            return Ok(self.respond_with(fixed, route, split));
+        }
+        let upstream = self.upstream(name).await?;
         self.ending.record.trail.side = self.side;
         self.ending.record.trail.set_upstream(&upstream.name);
         let client = client.nearest();
@@ -352,38 +353,60 @@ impl<'a> Flow<'a> {
         self.forward(head, target, query.as_deref(), to).await
     }
 
-    /// Chooses the upstream, and waits until its targets are known. Also returns the changes that the
-    /// route makes only for this upstream.
-    async fn upstream(
+    /// Returns the fixed response of a route, or of one of its splits.
+    fn respond_with(
+        &mut self,
+        fixed: &CompiledResponse,
+        route: &CompiledRoute,
+        split: Option<&SplitChanges>,
+    ) -> Response<ResponseBody> {
+        self.ending.record.trail.is_fixed_response = true;
+        let mut response = Response::new(ResponseBody::full(fixed.body.clone()));
+        *response.status_mut() = fixed.status;
+        *response.headers_mut() = fixed.headers.clone();
+        // gRPC clients would report 500 as `UNKNOWN`. GRPCRoute of the Gateway API needs `UNAVAILABLE`.
+        if let Some(call) = self.call.as_ref().filter(|_| fixed.status.is_server_error()) {
+            call.convert(&mut response);
+        }
+        self.finish_target_response(route, split, response)
+    }
+
+    /// Chooses the upstream. Also returns what the route does only for this entry of `upstreams`.
+    fn choose_upstream(
         &self,
         route: &'a CompiledRoute,
         weighted: &'a Weighted,
         candidates: Option<Candidates>,
-    ) -> Result<(UpstreamRef<'a>, Option<&'a SplitChanges>), ErrorResponse> {
-        let plan = self.plan;
+    ) -> (Option<&'a Name>, Option<&'a SplitChanges>) {
+        if let Some(canary) = route.canary().filter(|_| self.side == Variant::Canary) {
+            return (Some(canary.upstream()), None);
+        }
+        let has_target = |index: usize, target: u64| {
+            let upstream = weighted.upstream(index).and_then(|name| self.plan.upstream(name));
+            upstream.is_some_and(|upstream| upstream.endpoints.index_of_target(target).is_some())
+        };
+        let index = self
+            .connection
+            .logins
+            .find_latest(|target| {
+                weighted.entries_among(candidates).find(|index| has_target(*index, *target))
+            })
+            .or_else(|| weighted.pick_among(candidates, self.services.turn()));
+        index.map_or((None, None), |index| (weighted.upstream(index), route.split_changes(index)))
+    }
+
+    /// Returns the chosen upstream, once its targets are known.
+    async fn upstream(&self, name: Option<&Name>) -> Result<UpstreamRef<'a>, ErrorResponse> {
         // Borrow from the pinned Plan instead of cloning: all cores contend on an upstream's
         // reference count.
-        let has_target = |name: &Name, target: u64| {
-            plan.upstream(name).is_some_and(|upstream| upstream.endpoints.index_of_target(target).is_some())
-        };
-        let name = match route.canary() {
-            Some(canary) if self.side == Variant::Canary => Some(canary.upstream()),
-            _ => self
-                .connection
-                .logins
-                .find_latest(|target| {
-                    weighted.upstreams_among(candidates).find(|name| has_target(name, *target))
-                })
-                .or_else(|| weighted.pick_among(candidates, self.services.turn())),
-        };
+        let plan = self.plan;
         let name = name.ok_or_else(|| ErrorResponse::unavailable(Reason::Internal))?;
         let upstream = plan.upstream(name).ok_or_else(|| ErrorResponse::unavailable(Reason::Internal))?;
-        let split = route.split_changes(name);
         if upstream.is_resolving {
             let resolved = Box::pin(self.services.resolved(upstream.clone())).await;
-            return Ok((UpstreamRef::Owned(resolved), split));
+            return Ok(UpstreamRef::Owned(resolved));
         }
-        Ok((UpstreamRef::Borrowed(upstream), split))
+        Ok(UpstreamRef::Borrowed(upstream))
     }
 }
 
@@ -419,11 +442,4 @@ pub(crate) fn client_address(
     } else {
         peer.into()
     }
-}
-
-fn build_fixed_response(fixed: &CompiledResponse) -> Response<ResponseBody> {
-    let mut response = Response::new(ResponseBody::full(fixed.body.clone()));
-    *response.status_mut() = fixed.status;
-    *response.headers_mut() = fixed.headers.clone();
-    response
 }

@@ -5,25 +5,27 @@ pub(crate) mod dns;
 mod drained;
 mod gather;
 pub mod headers;
+mod held;
 pub(crate) mod state;
 pub mod stats;
 pub mod token;
 
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
 
+use base::clock;
 use gateway_core::{message::oauth::TokenSource, outside::Connector};
-use model::{Drains, Name, NamedSecret, Objects, Violation, upstream::Condition};
+use model::{Drains, Leases, Name, NamedSecret, Objects, Violation, upstream::Condition};
 use rustls::sign::CertifiedKey;
 
 use self::{
     affinity::AffinityRules, drained::Drained, gather::GatheredEndpoints, headers::UpstreamHeaders,
-    state::UpstreamState, token::Token,
+    held::Hold, state::UpstreamState, token::Token,
 };
 use crate::{
     connection::{breaker::Connections, transport::Transport},
     endpoint::Endpoints,
     retry::{FailureConditions, RetryRule},
-    sources::{Sources, WatchedSource, schedule::IntervalLimit},
+    sources::{Sources, outdated::Subscription, schedule::IntervalLimit},
 };
 
 /// The failures that count against a target's health by default.
@@ -44,8 +46,15 @@ pub struct CompiledUpstream {
     pub endpoints: Endpoints,
     /// The other addresses of its targets.
     pub(crate) drained: Drained,
-    /// True if there are no endpoints yet, because no DNS query was answered.
+    /// True if there are no endpoints yet, because a source has not answered.
     pub is_resolving: bool,
+    /// True if a source has neither answered nor failed yet.
+    has_pending_source: bool,
+    /// When the endpoints last changed without a change of the config, in milliseconds since the Unix
+    /// epoch. 0 if they never did. The first answer of a source is no change.
+    pub targets_changed_ms: u64,
+    /// Set while a source holds targets.
+    hold: Option<Box<Hold>>,
     /// How to read the session affinity of requests, if it is configured.
     pub affinity: Option<Box<AffinityRules>>,
     /// The state that is kept when the config changes.
@@ -60,8 +69,10 @@ pub struct CompiledUpstream {
     pub headers: Option<Box<UpstreamHeaders>>,
     /// The access token for requests to the targets.
     pub token: Option<Arc<Token>>,
-    /// The DNS names of the targets, each with the version of the result that was used.
-    pub(crate) names: Box<[(Arc<WatchedSource>, u64)]>,
+    /// The DNS names of the targets.
+    pub(crate) names: Box<[Subscription]>,
+    /// The services of the targets.
+    pub(crate) services: Box<[Subscription]>,
     /// Applies `dns_refresh` to these names.
     _interval_limits: Box<[IntervalLimit]>,
 }
@@ -118,7 +129,7 @@ impl CompiledUpstream {
             (first, second) => return Err(first.err().into_iter().chain(second.err()).flatten().collect()),
         };
         let state = old.map_or_else(Arc::default, |old| old.state.clone());
-        let GatheredEndpoints { endpoints, drained, names, is_resolving } = gathered;
+        let GatheredEndpoints { endpoints, drained, hold, names, services, has_pending_source } = gathered;
         let affinity = AffinityRules::compile(name, spec, &endpoints, context.secret)?;
         let headers = UpstreamHeaders::compile(name, spec, &context.secrets)?;
         let token = token::compile(name, spec, old, context)?;
@@ -127,9 +138,12 @@ impl CompiledUpstream {
             name: name.clone(),
             spec: spec.clone(),
             transport,
+            is_resolving: has_pending_source && endpoints.all().is_empty(),
+            has_pending_source,
+            targets_changed_ms: old.map_or(0, |old| old.next_targets_changed_ms(spec, &endpoints)),
             endpoints,
             drained,
-            is_resolving,
+            hold,
             affinity,
             state,
             retry: RetryRule::new(&spec.retry),
@@ -139,9 +153,10 @@ impl CompiledUpstream {
             token,
             _interval_limits: names
                 .iter()
-                .map(|(name, _)| name.schedule.limit_interval(spec.dns_refresh))
+                .map(|name| name.entry.schedule.limit_interval(spec.dns_refresh))
                 .collect(),
             names,
+            services,
         })
     }
 
@@ -151,12 +166,16 @@ impl CompiledUpstream {
         certificate.is_some_and(|certificate| certificates.contains(certificate))
     }
 
-    /// True if a DNS name has changed since the upstream was compiled.
-    pub fn is_outdated(&self) -> bool {
-        self.names.iter().any(|(name, version)| name.version() != *version)
+    /// Returns [`Self::targets_changed_ms`] for the next version, which has this config and these endpoints.
+    fn next_targets_changed_ms(&self, spec: &Arc<model::Upstream>, endpoints: &Endpoints) -> u64 {
+        let [old, new] = [&self.endpoints, endpoints].map(|one| one.all().iter().map(|one| one.state.id));
+        let has_changed = Arc::ptr_eq(&self.spec, spec) && !self.has_pending_source && old.ne(new);
+        if has_changed { clock::unix_ms() } else { self.targets_changed_ms }
     }
 }
 
+#[cfg(test)]
+mod discovery_tests;
 #[cfg(test)]
 mod tests;
 
@@ -174,6 +193,8 @@ pub struct CompileContext {
     pub secrets: Objects<NamedSecret>,
     /// The drains of the cluster.
     pub drains: Drains,
+    /// The leases of the cluster.
+    pub leases: Leases,
     /// Gets the access tokens of upstreams. Without it, upstreams that need a token refuse requests.
     pub tokens: Option<Arc<dyn TokenSource>>,
     /// The way to outside servers, with the HTTP proxy of this node.
@@ -191,6 +212,7 @@ impl CompileContext {
             secret: (0, 0),
             secrets: Objects::default(),
             drains: Drains::default(),
+            leases: Leases::default(),
             tokens: None,
             connector: Arc::default(),
             proxied: BTreeSet::new(),

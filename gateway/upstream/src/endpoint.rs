@@ -12,14 +12,15 @@ pub(crate) mod state;
 use std::{net::SocketAddr, sync::Arc};
 
 use gateway_core::outside::Connector;
+use model::{registry::Readiness, upstream::Target};
 
 use self::{draw::WeightedChoice, levels::LevelShares, maglev::Table, state::TargetState};
 
 /// One address of a target, to which requests can be sent.
 #[derive(Debug, Clone)]
 pub struct Endpoint {
-    /// The target as in the config. For a DNS name it is followed by the address:
-    /// `orders:80/10.0.1.7:80`.
+    /// The target as in the config. For a DNS name, a service or a lease it is followed by the
+    /// address: `orders:80/10.0.1.7:80`.
     pub label: Box<str>,
     /// `host:port` for the `Host` header and TLS: the target as in the config, or the host and port
     /// from an SRV record.
@@ -28,6 +29,8 @@ pub struct Endpoint {
     pub address: SocketAddr,
     /// Connects to `authority` through the HTTP proxy. Only for the upstreams of sinks.
     pub(crate) tunnel: Option<Arc<Connector>>,
+    /// Set for an address from a registry or a lease.
+    pub(crate) discovery: Option<Box<Discovery>>,
     /// The relative share of requests. 0 if the endpoint only gets requests with its sticky cookie.
     pub weight: u32,
     /// Health and load, kept when the config changes.
@@ -39,7 +42,38 @@ pub struct Endpoint {
 impl Endpoint {
     /// Returns the target as in the config.
     pub(crate) fn target(&self) -> &str {
-        self.label.split_once('/').map_or(&*self.label, |(target, _)| target)
+        self.label.rsplit_once('/').map_or(&*self.label, |(target, _)| target)
+    }
+
+    /// Returns the readiness that its registry reports. Other endpoints are always ready.
+    pub(crate) fn readiness(&self) -> Readiness {
+        self.discovery.as_ref().map_or(Readiness::Ready, |discovery| discovery.readiness)
+    }
+
+    /// True if its source has lost the endpoint, which only stays for the target's `hold`.
+    pub(crate) fn is_held(&self) -> bool {
+        self.discovery.as_ref().is_some_and(|discovery| discovery.is_held)
+    }
+}
+
+/// The facts about an address from a registry or a lease.
+#[derive(Debug, Clone)]
+pub(crate) struct Discovery {
+    /// The result of [`source_name`].
+    pub(crate) source: &'static str,
+    pub(crate) readiness: Readiness,
+    /// The zone of the target in the config, or else of the instance.
+    pub(crate) zone: Option<String>,
+    pub(crate) is_held: bool,
+}
+
+/// Returns the `source` that the admin API shows for a target without an `address`.
+pub(crate) fn source_name(target: &Target) -> &'static str {
+    match &target.service {
+        // Only Kubernetes has `NAMESPACE/NAME`.
+        Some(service) if service.contains('/') => "kubernetes",
+        Some(_) => "consul",
+        None => "registered",
     }
 }
 

@@ -1,27 +1,31 @@
-//! Resolves the DNS names of targets, and reports changes.
+//! The table from the sources of targets to their answers. A source is a DNS name, or a service in a
+//! registry.
 //!
-//! A separate thread sends the DNS queries; workers never wait for them. Compiling an
-//! upstream starts to watch its names, and the upstream is compiled again when a name resolves to
-//! other addresses.
+//! A separate thread sends the DNS queries, and the node's clients of registries publish their
+//! answers; workers never wait for them. Compiling an upstream subscribes it to its sources, and the
+//! upstream is compiled again when one of them has another answer.
 
 mod answers;
 mod failure;
 mod lookup;
+pub(crate) mod outdated;
 mod query;
 pub(crate) mod schedule;
+mod services;
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, BTreeSet, HashMap},
     net::IpAddr,
     sync::{
         Arc, Weak,
         atomic::{
-            AtomicU64,
-            Ordering::{AcqRel, Acquire},
+            AtomicBool, AtomicU64,
+            Ordering::{AcqRel, Acquire, Release},
         },
     },
 };
 
+use model::{Name, registry::ServiceQuery};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
@@ -31,6 +35,17 @@ use self::{failure::LookupStatus, schedule::Schedule};
 pub use answers::SourceAnswers;
 pub use lookup::{DnsMetrics, start};
 pub use resolver::LookupFailure;
+pub use services::Listing;
+
+/// A source of targets.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum Source {
+    /// A DNS name.
+    Dns(DnsQuery),
+    /// A service in a registry.
+    Service(ServiceQuery),
+}
 
 /// A DNS query.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -72,26 +87,42 @@ pub(crate) struct SrvRecord {
     pub(crate) weight: u16,
 }
 
-/// The result of resolving a name.
-#[derive(Debug, Clone, Default)]
+/// The answer of a source.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
 pub enum Resolution {
     /// The first query is not answered yet.
     #[default]
     Pending,
-    /// The name could not be resolved.
+    /// All queries have failed so far.
     Failed,
-    /// The addresses, sorted. There is at least one.
+    /// The addresses of a DNS name, sorted. There is at least one.
     Resolved(Arc<[ResolvedAddress]>),
+    /// The instances of a service. There may be none.
+    Listed(Listing),
 }
 
-/// A name that at least one upstream uses.
+impl Resolution {
+    /// True if the source has answered, or an answer was adopted.
+    pub fn is_known(&self) -> bool {
+        matches!(self, Self::Resolved(_) | Self::Listed(_))
+    }
+}
+
+/// A source that at least one upstream uses.
 #[derive(Debug)]
 pub struct WatchedSource {
-    pub(crate) query: DnsQuery,
+    pub(crate) source: Source,
     resolution: Mutex<Resolution>,
     /// Increases with each change of the answer.
     version: AtomicU64,
-    /// When the name is resolved again.
+    /// The number of subscriptions by upstream.
+    users: Mutex<BTreeMap<Name, usize>>,
+    /// True if the answer has changed since the last [`Sources::take_unstored`].
+    is_unstored: AtomicBool,
+    /// For a service: true once its registry has answered.
+    is_published: AtomicBool,
+    /// For a DNS name: when it is resolved again.
     pub(crate) schedule: Arc<Schedule>,
     status: Mutex<LookupStatus>,
 }
@@ -107,74 +138,86 @@ impl WatchedSource {
     pub(crate) fn version(&self) -> u64 {
         self.version.load(Acquire)
     }
-
-    /// Stores a new result. Returns `false` if nothing has changed. After a failure, the known
-    /// addresses stay in use.
-    fn update(&self, new: Resolution) -> bool {
-        let mut resolution = self.resolution.lock();
-        let has_changed = match (&*resolution, &new) {
-            (Resolution::Resolved(old), Resolution::Resolved(new)) => old != new,
-            (Resolution::Resolved(_) | Resolution::Failed, Resolution::Failed) | (_, Resolution::Pending) => {
-                false
-            }
-            _ => true,
-        };
-        if has_changed {
-            *resolution = new;
-            self.version.fetch_add(1, AcqRel);
-        }
-        has_changed
-    }
 }
 
-/// All names that upstreams use.
+/// All sources that upstreams use.
 #[derive(Debug)]
 pub struct Sources {
-    known: Mutex<HashMap<DnsQuery, Weak<WatchedSource>>>,
+    known: Mutex<HashMap<Source, Weak<WatchedSource>>>,
+    /// The upstreams that must be compiled again, each from a time on, in milliseconds since the Unix epoch.
+    outdated: Mutex<BTreeSet<(u64, Name)>>,
     unresolved: mpsc::UnboundedSender<Weak<WatchedSource>>,
+    service_added: watch::Sender<()>,
     changed: watch::Sender<()>,
 }
 
 impl Sources {
-    /// Returns an empty registry, and the receiver of names that must be resolved.
+    /// Returns an empty table, and the receiver of the DNS names that must be resolved.
     pub fn new() -> (Arc<Self>, mpsc::UnboundedReceiver<Weak<WatchedSource>>) {
         let (unresolved, receiver) = mpsc::unbounded_channel();
-        (Arc::new(Self { known: Mutex::default(), unresolved, changed: watch::Sender::new(()) }), receiver)
+        let (service_added, changed) = (watch::Sender::new(()), watch::Sender::new(()));
+        let (known, outdated) = (Mutex::default(), Mutex::default());
+        (Arc::new(Self { known, outdated, unresolved, service_added, changed }), receiver)
     }
 
-    /// Returns the entry for a name. The name is resolved periodically while the entry is
-    /// referenced.
-    pub(crate) fn watch(&self, query: DnsQuery) -> Arc<WatchedSource> {
+    /// Returns the entry for a source. Its answer is kept up to date while the entry is referenced.
+    fn watch(&self, source: Source) -> Arc<WatchedSource> {
         let mut known = self.known.lock();
-        if let Some(watched) = known.get(&query).and_then(Weak::upgrade) {
+        if let Some(watched) = known.get(&source).and_then(Weak::upgrade) {
             return watched;
         }
         let watched = Arc::new(WatchedSource {
-            query: query.clone(),
+            source: source.clone(),
             resolution: Mutex::default(),
             version: AtomicU64::new(0),
+            users: Mutex::default(),
+            is_unstored: false.into(),
+            is_published: false.into(),
             schedule: Arc::default(),
             status: Mutex::default(),
         });
-        known.insert(query, Arc::downgrade(&watched));
-        // Fails only if the lookup thread has ended. The name then stays unresolved.
-        let _ = self.unresolved.send(Arc::downgrade(&watched));
+        known.insert(source, Arc::downgrade(&watched));
+        match watched.source {
+            // Fails only if the lookup thread has ended. The name then stays unresolved.
+            Source::Dns(_) => drop(self.unresolved.send(Arc::downgrade(&watched))),
+            Source::Service(_) => self.service_added.send_replace(()),
+        }
         watched
     }
 
-    /// Notified when a name resolves to other addresses.
+    fn find(&self, source: &Source) -> Option<Arc<WatchedSource>> {
+        self.known.lock().get(source).and_then(Weak::upgrade)
+    }
+
+    /// Returns the entries that are in use, and removes the others.
+    fn entries(&self) -> Vec<Arc<WatchedSource>> {
+        self.remove_unused();
+        self.known.lock().values().filter_map(Weak::upgrade).collect()
+    }
+
+    /// Notified when a source has another answer, or an upstream is outdated for another reason.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
 
-    /// Stores the result of a query, and notifies the receivers if it has changed.
+    /// Stores the result of a query. After a failure, the known answer stays in use.
     fn store(&self, watched: &WatchedSource, new: Resolution) {
-        if watched.update(new) {
-            self.changed.send_replace(());
-        }
+        self.update(watched, |old| (new.is_known() || !old.is_known()).then_some(new));
     }
 
-    /// Removes the names that no upstream uses any more.
+    /// Replaces an answer with the result of `next`, unless that is `None` or equal. The upstreams that
+    /// use the source are then outdated.
+    fn update(&self, watched: &WatchedSource, next: impl FnOnce(&Resolution) -> Option<Resolution>) {
+        let mut resolution = watched.resolution.lock();
+        let Some(new) = next(&resolution).filter(|new| *new != *resolution) else { return };
+        *resolution = new;
+        watched.version.fetch_add(1, AcqRel);
+        drop(resolution);
+        watched.is_unstored.store(true, Release);
+        self.mark_outdated(watched.users.lock().keys().cloned());
+    }
+
+    /// Removes the sources that no upstream uses any more.
     fn remove_unused(&self) {
         self.known.lock().retain(|_, watched| watched.strong_count() > 0);
     }
@@ -186,13 +229,13 @@ pub(crate) mod tests {
 
     /// Answers a query like a DNS server.
     pub(crate) fn answer(sources: &Sources, query: DnsQuery, addresses: &[ResolvedAddress]) {
-        let watched = sources.watch(query);
+        let watched = sources.watch(Source::Dns(query));
         sources.store(&watched, Resolution::Resolved(addresses.into()));
     }
 
     /// Answers a query with a failure.
     pub(crate) fn fail(sources: &Sources, query: DnsQuery) {
-        let watched = sources.watch(query);
+        let watched = sources.watch(Source::Dns(query));
         sources.store(&watched, Resolution::Failed);
     }
 
@@ -203,7 +246,7 @@ pub(crate) mod tests {
     #[test]
     fn upstreams_share_a_name_and_the_last_one_removes_it() {
         let (sources, mut receiver) = Sources::new();
-        let query = DnsQuery::Host("a".into());
+        let query = Source::Dns(DnsQuery::Host("a".into()));
         let (one, two) = (sources.watch(query.clone()), sources.watch(query.clone()));
         assert!(Arc::ptr_eq(&one, &two));
         let received = receiver.try_recv().unwrap();
@@ -219,10 +262,23 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn a_change_outdates_only_the_upstreams_that_use_the_source() {
+        let (sources, _asked) = Sources::new();
+        let query = |host: &str| DnsQuery::Host(host.into());
+        let subscribe =
+            |host, upstream| sources.subscribe(Source::Dns(query(host)), &Name::new(upstream).unwrap());
+        let _kept = [subscribe("a", "one"), subscribe("b", "other")];
+        drop([subscribe("a", "one"), subscribe("a", "deleted")]);
+        answer(&sources, query("a"), &[address("10.0.0.1")]);
+        assert_eq!(sources.take_outdated(), BTreeSet::from([Name::new("one").unwrap()]));
+        assert_eq!(sources.next_outdated_in(), None);
+    }
+
+    #[test]
     fn only_new_addresses_count_as_a_change_and_failures_keep_the_old_ones() {
         let (sources, _asked) = Sources::new();
         let mut changes = sources.changes();
-        let watched = sources.watch(DnsQuery::Host("a".into()));
+        let watched = sources.watch(Source::Dns(DnsQuery::Host("a".into())));
         let mut changed = |answer: Resolution| {
             let before = watched.version();
             sources.store(&watched, answer);

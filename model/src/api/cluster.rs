@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{CLUSTER_WRITE, Items};
 use crate::{
-    NodeId, Revision,
+    Name, NodeId, Revision,
     cluster::{ConfigFreeze, Role},
     secrets::StoredSecrets,
 };
@@ -152,6 +152,9 @@ pub struct NewJoinToken {
 pub struct AdminTokenRequest {
     /// The role of the token.
     pub role: Role,
+    /// For the role `registrar`: the upstream whose targets the token may register.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upstream: Option<Name>,
     /// The name of the owner, for the audit log.
     pub label: String,
     /// How long the token is valid, for example `30d`. By default, the token never expires.
@@ -175,6 +178,9 @@ pub struct TokenInfo {
     /// The role of an admin token. Missing for a join token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<Role>,
+    /// The upstream of a registrar.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upstream: Option<Name>,
     /// The name of the owner.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub label: String,

@@ -66,6 +66,7 @@ problems! {
     FloatingIpAtRisk "Only one node can hold a floating IP, or a node can't because it misses targets.";
     NameUnresolved "The DNS name of a target has no address, or the name server fails.";
     TargetsOut "Targets of an upstream are ejected or unhealthy, or their requests fail.";
+    TargetsHeld "An upstream keeps targets that have all vanished at once from their source.";
     ProviderDown "An identity provider can't be reached, or refuses the gateway.";
     ErrorsUp "Errors, 4xx, redirects or slow responses have replaced the successful responses of routes.";
     CanaryFailed "The canary of a route was worse than its upstream, or was aborted.";

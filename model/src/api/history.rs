@@ -38,6 +38,8 @@ crate::operations! {
         pub requirement: Option<Name>,
         /// Only changes of this floating IP.
         pub floating_ip: Option<Name>,
+        /// Only changes of this registry.
+        pub registry: Option<Name>,
     }: GET "/v1/history", Viewer => 200 HistoryReport, common = CONFIG_READ;
 
     /// Show the author and the objects of a change. With `wait=all`, a verdict is returned when the nodes
@@ -85,7 +87,7 @@ pub struct EventFilter {
     /// Only events of this recent period, such as `1d`.
     #[serde(default, with = "OptionalText")]
     pub since: Option<Duration>,
-    /// Only events by the admin token with this label.
+    /// Only events by the admin token with this label, or by the controller `kubernetes:REGISTRY`.
     pub by: Option<String>,
     /// The maximum number of events. The default is 100.
     #[schemars(range(min = 1))]

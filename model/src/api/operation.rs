@@ -113,6 +113,8 @@ pub struct Declaration {
     pub is_login: bool,
     /// True if the operation is only available on the local socket.
     pub is_socket_only: bool,
+    /// True if a registrar may also call the operation, for the upstream `{name}` of its token.
+    pub admits_registrar: bool,
     /// True if a node still answers after it was removed from its cluster.
     pub works_when_removed: bool,
 }
@@ -142,6 +144,7 @@ impl Declaration {
             creates_secret: false,
             is_login: false,
             is_socket_only: false,
+            admits_registrar: false,
             works_when_removed: false,
             method,
         }

@@ -64,22 +64,22 @@ pub struct TargetHealthReport {
 pub struct TargetHealth {
     /// The name of the upstream.
     pub upstream: Name,
-    /// The target as in the config. A DNS name is followed by one of its addresses, as in
-    /// `orders:80/10.0.1.7:80`.
+    /// The target as in the config. A DNS name, a service or `registered` is followed by one of its
+    /// addresses, as in `orders:80/10.0.1.7:80` or `prod:shop/orders:http/10.0.1.7:80`.
     pub target: String,
     /// `IP:PORT`, or null for a name without an address.
     pub address: Option<String>,
     /// The zone of the target, or null.
     pub zone: Option<String>,
-    /// Where the address comes from: `config` or `dns`.
+    /// Where the address comes from: `config`, `dns`, `kubernetes`, `consul` or `registered`.
     #[serde(default)]
     pub source: String,
     /// The weight of the target.
     #[serde(default)]
     pub weight: u32,
-    /// `unhealthy` (health checks failed), `ejected` (requests failed), `unresolved` (the name has
-    /// no address), `drained` (by a drain or the weight 0) or `in_use`. If nodes differ, the first
-    /// of these that a node reports.
+    /// `unhealthy` (health checks failed), `ejected` (requests failed), `unresolved` (the source has
+    /// not answered), `drained` (by a drain or the weight 0), `not_ready` or `terminating` (as the
+    /// registry says) or `in_use`. If nodes differ, the first of these that a node reports.
     pub state: String,
     /// The states on all nodes in words, such as `ejected on gw-3, in use on 2 nodes`.
     #[serde(default)]

@@ -1,5 +1,5 @@
 //! Finds routes that take exactly the same requests or connections. The second route would never be
-//! used.
+//! used. Routes from Kubernetes are exempt, so that a route can move there without a gap.
 
 use ahash::HashSet;
 
@@ -10,7 +10,7 @@ use crate::{
 };
 
 pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations) {
-    let put: HashSet<&Name> = change.put_names(Kind::Route).collect();
+    let put: HashSet<&Name> = checked_names(change, Kind::Route);
     for name in &put {
         let Some(entry) = after.routes.get(*name) else { continue };
         violations.set_object(Kind::Route, name);
@@ -23,7 +23,7 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
             }
         }
     }
-    let put: HashSet<&Name> = change.put_names(Kind::TcpRoute).collect();
+    let put: HashSet<&Name> = checked_names(change, Kind::TcpRoute);
     for name in &put {
         let Some(entry) = after.tcp_routes.get(*name) else { continue };
         violations.set_object(Kind::TcpRoute, name);
@@ -36,6 +36,10 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
             }
         }
     }
+}
+
+fn checked_names(change: &Change, kind: Kind) -> HashSet<&Name> {
+    change.put_names(kind).filter(|name| !name.belongs_to_controller()).collect()
 }
 
 /// Returns the other routes that may have the same claim as the new route `name`.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Violations;
 use crate::{
-    Certificate, Change, Config, Consumer, Group, Kind, Name, Objects, Op, Policy, PolicyCatalog,
+    Certificate, Change, Config, Consumer, Group, Kind, Name, Objects, Op, Policy, PolicyCatalog, Registry,
     Requirement, Route, Sink, Sso, TcpRoute, Upstream, key::StoredKey, policy::Reference, suggest,
     text_or_secret,
 };
@@ -18,7 +18,10 @@ fn route_references(route: &Route) -> Vec<Reference> {
     if let Some(canary) = &route.canary {
         references.push(Reference::new("canary.upstream", Kind::Upstream, &canary.upstream));
     }
-    references.extend(upstream_list("upstreams", route.upstreams.iter().map(|split| &split.upstream)));
+    for (at, split) in route.upstreams.iter().enumerate() {
+        let reference = |name| Reference::new(format!("upstreams[{at}].upstream"), Kind::Upstream, name);
+        references.extend(split.upstream.as_ref().map(reference));
+    }
     references.extend(upstream_list("mirror", route.mirror.iter().map(|mirror| &mirror.upstream)));
     for (name, step) in route.compose.iter().flat_map(|compose| &compose.steps) {
         let location = format!("compose.steps.{name}");
@@ -43,7 +46,17 @@ fn upstream_list<'a>(list: &str, names: impl Iterator<Item = &'a Name>) -> Vec<R
 fn upstream_references(upstream: &Upstream) -> Vec<Reference> {
     let certificate = upstream.tls.iter().filter_map(|tls| tls.certificate.as_ref());
     let certificate = certificate.map(|name| Reference::new("tls.certificate", Kind::Certificate, name));
-    certificate.chain(upstream.secret_references()).collect()
+    let registries = upstream.targets.iter().enumerate().filter_map(|(at, target)| {
+        let name = target.registry.as_ref()?;
+        Some(Reference::new(format!("targets[{at}].registry"), Kind::Registry, name))
+    });
+    certificate.chain(registries).chain(upstream.secret_references()).collect()
+}
+
+/// The objects in `gateway_api.uses` are only permitted, so they need not exist.
+fn registry_references(registry: &Registry) -> Vec<Reference> {
+    let kubeconfig = registry.kubeconfig.iter().map(|name| Reference::new("kubeconfig", Kind::Secret, name));
+    kubeconfig.chain(registry.token.iter().map(|name| Reference::new("token", Kind::Secret, name))).collect()
 }
 
 fn certificate_references(certificate: &Certificate) -> Vec<Reference> {
@@ -99,10 +112,16 @@ fn referring_kinds(kind: Kind) -> &'static [Kind] {
         Kind::Policy => &[Kind::Route, Kind::Group, Kind::Policy, Kind::Requirement],
         Kind::Group => &[Kind::Consumer, Kind::Policy],
         Kind::Consumer => &[Kind::Key, Kind::Policy],
-        Kind::Certificate => &[Kind::Upstream],
-        Kind::Secret => {
-            &[Kind::Route, Kind::Policy, Kind::Upstream, Kind::Sink, Kind::Certificate, Kind::Sso]
-        }
+        Kind::Certificate | Kind::Registry => &[Kind::Upstream],
+        Kind::Secret => &[
+            Kind::Route,
+            Kind::Policy,
+            Kind::Upstream,
+            Kind::Sink,
+            Kind::Certificate,
+            Kind::Sso,
+            Kind::Registry,
+        ],
         Kind::Schema | Kind::RuleSet => &[Kind::Policy],
         Kind::Route
         | Kind::Key
@@ -155,6 +174,7 @@ fn for_each_reference(
         Kind::Requirement => of(&config.requirements, name, requirement_references, &mut each),
         Kind::Certificate => of(&config.certificates, name, certificate_references, &mut each),
         Kind::Sso => of(&config.sso, name, sso_references, &mut each),
+        Kind::Registry => of(&config.registries, name, registry_references, &mut each),
         Kind::Secret
         | Kind::Revocation
         | Kind::RotatingKey
@@ -252,7 +272,10 @@ pub(super) fn check(
     for (kind, name) in &put {
         for_each_reference(after, *kind, Some(name), &of_policy, |name, references| {
             for Reference { field, kind: of, name: target, .. } in references {
-                if after.get(of, &target).is_none() {
+                if let Err(message) = super::ownership::check_reference(name, &target) {
+                    violations.set_object(*kind, name);
+                    violations.add(field, message);
+                } else if after.get(of, &target).is_none() {
                     violations.set_object(*kind, name);
                     missing += 1;
                     let config = (missing <= SUGGESTIONS_MAX).then_some(after);
@@ -265,6 +288,7 @@ pub(super) fn check(
     // skipped otherwise.
     let referring: BTreeSet<Kind> =
         deleted.iter().flat_map(|(kind, _)| referring_kinds(*kind)).copied().collect();
+    let mut with_controller = BTreeSet::new();
     for kind in referring {
         for_each_reference(after, kind, None, &of_policy, |name, references| {
             if put.contains(&(kind, name)) {
@@ -272,11 +296,19 @@ pub(super) fn check(
             }
             for Reference { field, kind: of, name: target, .. } in references {
                 if deleted.contains(&(of, target.clone())) {
+                    // One violation stands for all upstreams of a controller.
+                    let is_controller = of == Kind::Registry && name.belongs_to_controller();
+                    if is_controller && !with_controller.insert(target.clone()) {
+                        continue;
+                    }
                     violations.set_object(of, &target);
                     let user = format!("{}.{name}.{field}", kind.plural());
                     let advice = match kind {
                         // Documents have no keys.
                         Kind::Key => format!("first run `gwctl key revoke --consumer {target}`"),
+                        _ if is_controller => {
+                            format!("first run `gwctl registry set {target} --remove gateway_api`")
+                        }
                         _ => "remove the reference first, or in the same change".to_owned(),
                     };
                     violations.add("", format!("is still used by {user}: {advice}"));

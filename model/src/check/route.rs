@@ -7,7 +7,7 @@ use crate::{
     Name, Route, TextOrSecret,
     route::{
         HeaderChanges, Labels, Match, REDIRECT_STATUSES, Redirect, RequestChanges, Respond, ResponseChanges,
-        ValueMatch,
+        SplitUpstream, ValueMatch,
     },
 };
 
@@ -39,7 +39,7 @@ pub(super) fn check(route: &Route, violations: &mut Violations) {
     check_mirrors(route, violations);
     check_changes("", &route.request, &route.response, route, violations);
     for (at, split) in route.upstreams.iter().enumerate() {
-        check_changes(&format!("upstreams[{at}]."), &split.request, &split.response, route, violations);
+        check_split(&format!("upstreams[{at}]"), split, route, violations);
     }
     let names_scheme = |matching: &Match| matching.scheme.is_some();
     if route.https_redirect
@@ -49,6 +49,20 @@ pub(super) fn check(route: &Route, violations: &mut Violations) {
             "https_redirect",
             format!("needs matches for both http and https: remove match[{at}].scheme or https_redirect"),
         );
+    }
+}
+
+fn check_split(location: &str, split: &SplitUpstream, route: &Route, violations: &mut Violations) {
+    check_changes(&format!("{location}."), &split.request, &split.response, route, violations);
+    if split.upstream.is_some() == split.respond.is_some() {
+        violations.add(location, "must have exactly one of upstream and respond");
+    }
+    if let Some(respond) = &split.respond {
+        check_respond(&format!("{location}.respond"), respond, violations);
+        if split.request != Default::default() {
+            let message = "has no effect, because respond forwards no request: delete it";
+            violations.add(format!("{location}.request"), message);
+        }
     }
 }
 
@@ -146,7 +160,7 @@ fn check_action(route: &Route, violations: &mut Violations) {
         check_redirect(redirect, route, violations);
     }
     if let Some(respond) = &route.respond {
-        check_respond(respond, violations);
+        check_respond("respond", respond, violations);
     }
     if (route.redirect.is_some() || route.respond.is_some()) && route.request != Default::default() {
         violations
@@ -184,13 +198,13 @@ fn check_redirect(redirect: &Redirect, route: &Route, violations: &mut Violation
     path::check_rewrite("redirect.path", redirect.path.as_ref(), route, violations);
 }
 
-fn check_respond(respond: &Respond, violations: &mut Violations) {
+fn check_respond(location: &str, respond: &Respond, violations: &mut Violations) {
     if !respond.body.is_empty() && matches!(respond.status, 204 | 205 | 304) {
-        violations.add("respond.body", format!("must be empty for status {}", respond.status));
+        violations.add(format!("{location}.body"), format!("must be empty for status {}", respond.status));
     }
     for (name, value) in &respond.headers {
-        violations.report(format!("respond.headers.{name}"), text::check_header_is_changeable(name));
-        violations.report(format!("respond.headers.{name}"), text::check_header_value(value));
+        violations.report(format!("{location}.headers.{name}"), text::check_header_is_changeable(name));
+        violations.report(format!("{location}.headers.{name}"), text::check_header_value(value));
     }
 }
 

@@ -241,6 +241,23 @@ fn limits_are_checked_for_all_kinds() {
 }
 
 #[test]
+fn routes_from_kubernetes_may_overlap_with_any_route() {
+    let origin = json!({"kind": "HTTPRoute", "name": "a/b", "created_s": 1, "rule": 0, "listeners": []});
+    for kind in [Kind::Route, Kind::TcpRoute] {
+        let own = put(kind, "x", &json!({"hosts": ["moved.example"], "upstream": "u"}));
+        let generated = json!({"hosts": ["moved.example"], "upstream": "u", "kubernetes": origin});
+        let both = vec![put(kind, "k8s.p.a", &generated), put(kind, "k8s.p.b", &generated)];
+        for (first, last) in [(vec![own.clone()], both.clone()), (both, vec![own])] {
+            let mut config = valid_config();
+            config.apply(&change(&config, first));
+            assert_eq!(check(&config, &change(&config, last)), []);
+        }
+        let paths = violation_paths(vec![put(kind, "x", &generated)]);
+        assert_eq!(paths, [format!("{}.x.kubernetes", kind.plural())]);
+    }
+}
+
+#[test]
 fn errors_in_routes_are_reported() {
     let cases = [
         (json!({}), "routes.x"),
@@ -248,6 +265,16 @@ fn errors_in_routes_are_reported() {
         (json!({"upstream": "v"}), "routes.x.upstream"),
         (json!({"upstream": "u", "policies": ["q"]}), "routes.x.policies[0]"),
         (json!({"upstreams": [{"upstream": "u", "weight": 0}]}), "routes.x.upstreams"),
+        (json!({"upstreams": [{"weight": 1}]}), "routes.x.upstreams[0]"),
+        (json!({"upstreams": [{"upstream": "u", "respond": {"status": 500}}]}), "routes.x.upstreams[0]"),
+        (
+            json!({"upstreams": [{"respond": {"status": 204, "body": "a"}}]}),
+            "routes.x.upstreams[0].respond.body",
+        ),
+        (
+            json!({"upstreams": [{"respond": {"status": 500}}, {"upstream": "v"}]}),
+            "routes.x.upstreams[1].upstream",
+        ),
         (json!({"upstream": "u", "mirror": [{"upstream": "v"}]}), "routes.x.mirror[0].upstream"),
         (json!({"upstream": "u", "mirror": [{"upstream": "u", "percent": 0}]}), "routes.x.mirror[0].percent"),
         (json!({"redirect": {"host": "a"}, "mirror": [{"upstream": "u"}]}), "routes.x.mirror"),

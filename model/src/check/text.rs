@@ -32,6 +32,11 @@ pub(super) fn check_host(text: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// True for a DNS name in lower case, or an IP address without brackets.
+pub(super) fn is_name_or_address(name: &str) -> bool {
+    name.parse::<std::net::IpAddr>().is_ok() || (check_host(name).is_ok() && !name.starts_with('['))
+}
+
 /// Accepts the value of a `Host` header: a host with an optional port.
 pub(super) fn check_host_header(text: &str) -> Result<(), String> {
     let with_port = text.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());

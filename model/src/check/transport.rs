@@ -2,7 +2,7 @@
 
 use std::{net::IpAddr, time::Duration};
 
-use super::{Violations, text};
+use super::{Violations, text::is_name_or_address};
 use crate::{Upstream, upstream::Http2};
 
 /// The maximum total size of the flow-control windows on one HTTP/2 connection.
@@ -33,18 +33,8 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
     if !tls.verify {
         let fields =
             [("name", tls.name.is_some()), ("names", !tls.names.is_empty()), ("ca", tls.ca.is_some())];
-        for (field, is_there) in fields {
-            if is_there {
-                violations
-                    .add(format!("tls.{field}"), "has no effect if verify is false: remove one of them");
-            }
-        }
+        violations.refuse_fields("tls.", &fields, "has no effect if verify is false: remove one of them");
     }
-}
-
-/// True for a DNS name in lower case, or an IP address without brackets.
-fn is_name_or_address(name: &str) -> bool {
-    name.parse::<IpAddr>().is_ok() || (text::check_host(name).is_ok() && !name.starts_with('['))
 }
 
 /// Checks the names and URIs that certificates of targets may have.

@@ -12,13 +12,7 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
     if !targets.is_empty() && targets.iter().all(|target| target.weight == 0) {
         violations.add("targets", "all have the weight 0, so none would receive requests");
     }
-    let mut seen = std::collections::BTreeSet::new();
-    for (at, target) in targets.iter().enumerate() {
-        violations.report(format_args!("targets[{at}].address"), text::check_address(&target.address));
-        if !seen.insert(&target.address) {
-            violations.add(format!("targets[{at}].address"), format!("{:?} occurs twice", target.address));
-        }
-    }
+    super::target::check(targets, violations);
     check_headers(upstream, violations);
     check_retry(&upstream.retry, violations);
     if let Some(hedge) = &upstream.hedge {

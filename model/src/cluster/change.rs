@@ -1,6 +1,6 @@
 //! The changes of the [`Cluster`], and how they are applied.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -149,6 +149,31 @@ pub enum ClusterChange {
         upstream: Name,
         /// The address of the drain.
         address: String,
+    },
+    /// Begin the lease of a target, or replace it. Renewals are not in the log.
+    Register {
+        /// The upstream of the target.
+        upstream: Name,
+        /// The address of the target.
+        address: SocketAddr,
+        /// The lease expires after this time without a renewal.
+        ttl: Duration,
+    },
+    /// End the lease of a target.
+    Deregister {
+        /// The upstream of the target.
+        upstream: Name,
+        /// The address of the target.
+        address: SocketAddr,
+    },
+    /// Hold or end leases. Only the leader proposes this, because only it knows the renewals.
+    ExpireLeases {
+        /// The upstream of the targets.
+        upstream: Name,
+        /// The addresses of the targets.
+        addresses: Vec<SocketAddr>,
+        /// True if the targets stay for now.
+        is_held: bool,
     },
     /// Confirm the config change of this revision, so that it is not reverted.
     Confirm {
@@ -347,6 +372,20 @@ impl Cluster {
             }
             ClusterChange::Undrain { upstream, address } => {
                 self.drains.remove(upstream, address);
+                ClusterOutcome::Done
+            }
+            ClusterChange::Register { upstream, address, ttl } => {
+                match self.leases.register(upstream, *address, *ttl) {
+                    Ok(()) => ClusterOutcome::Done,
+                    Err(reason) => refused(Code::Exhausted, reason),
+                }
+            }
+            ClusterChange::Deregister { upstream, address } => {
+                self.leases.remove(upstream, *address);
+                ClusterOutcome::Done
+            }
+            ClusterChange::ExpireLeases { upstream, addresses, is_held } => {
+                self.leases.expire(upstream, addresses, *is_held);
                 ClusterOutcome::Done
             }
             ClusterChange::SetDefaultGuard { guard } => {

@@ -98,7 +98,8 @@ mod tests {
 
     fn login(label: &str, number: u64) -> Login {
         let (digest, label) = (String::new(), label.to_owned());
-        let token = AdminToken { digest, role: Role::Viewer, label, expires_at_ms: Some(1_000) };
+        let token =
+            AdminToken { digest, role: Role::Viewer, upstream: None, label, expires_at_ms: Some(1_000) };
         Login { token, sso: Name::new("corp").unwrap(), sso_changed: Revision(1), number }
     }
 

@@ -3,9 +3,10 @@
 use std::{collections::BTreeSet, fmt};
 
 use http::Uri;
+use serde::Deserialize;
 use serde_json::Value;
 
-use crate::{Change, Config, Dependencies, Kind, Name, PolicyCatalog, check};
+use crate::{Change, Config, Dependencies, Kind, Name, PolicyCatalog, check, upstream::Target};
 
 /// The stored secrets of an object, and the addresses to which the object sends requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,7 +64,8 @@ pub fn uses(before: &Config, after: &Config, change: &Change, catalog: &dyn Poli
         if kind == Kind::Policy && with_keys.contains(&name) {
             secrets.push("its own keys".to_owned());
         }
-        if let (Kind::Policy | Kind::Upstream, Some(stored)) = (kind, after.get(kind, &name)) {
+        if let (Kind::Policy | Kind::Upstream | Kind::Registry, Some(stored)) = (kind, after.get(kind, &name))
+        {
             let spec: Value = serde_json::from_slice(&stored.doc).unwrap_or_default();
             add_addresses("", &spec, &mut addresses);
         }
@@ -82,10 +84,10 @@ fn add_addresses(field: &str, value: &Value, addresses: &mut BTreeSet<String>) {
             fields.iter().for_each(|(field, value)| add_addresses(field, value, addresses));
         }
         ("targets", Value::Array(targets)) => {
-            addresses
-                .extend(targets.iter().filter_map(|target| Some(target["address"].as_str()?.to_owned())));
+            let targets = targets.iter().filter_map(|target| Target::deserialize(target).ok());
+            addresses.extend(targets.map(|target| target.label().into_owned()));
         }
-        ("url" | "issuer" | "internal_url", Value::String(url)) => addresses.extend(origin(url)),
+        ("url" | "issuer" | "internal_url" | "address", Value::String(url)) => addresses.extend(origin(url)),
         _ => {}
     }
 }
@@ -169,6 +171,10 @@ mod tests {
                 "upstream u uses certificate own at 10.0.0.1:443",
             ),
             (put(Kind::Upstream, "v", &json!({"targets": [{"address": "b:1"}]})), "upstream v at b:1"),
+            (
+                put(Kind::Registry, "c", &json!({"type": "consul", "address": "http://b:1", "token": "s"})),
+                "registry c uses secret s at http://b:1",
+            ),
         ] {
             assert_eq!(describe(&config, op), [text]);
         }

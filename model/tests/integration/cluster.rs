@@ -40,7 +40,13 @@ fn form() -> ClusterChange {
         node_id: NodeId(FORMED_AT),
         node: node(0, 0),
         admin_token_id: "a".into(),
-        admin_token: AdminToken { digest: text(), role: Role::Admin, label: text(), expires_at_ms: None },
+        admin_token: AdminToken {
+            digest: text(),
+            role: Role::Admin,
+            upstream: None,
+            label: text(),
+            expires_at_ms: None,
+        },
         gossip_key: GossipKey { id: 1, secret: Secret(text()) },
     }
 }

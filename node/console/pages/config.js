@@ -18,6 +18,7 @@ const TABS = {
   group: "Groups",
   requirement: "Requirements",
   tcp_route: "TCP routes",
+  registry: "Registries",
   sink: "Sinks",
   floating_ip: "Floating IPs",
   secret: "Secrets",

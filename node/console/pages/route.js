@@ -6,7 +6,7 @@ import { charts } from "../parts/chart.js";
 import { figures, NO_REQUESTS, trafficTable } from "../parts/columns.js";
 import { h } from "../parts/dom.js";
 import { count, gwctl, percent } from "../parts/format.js";
-import { actions, configAndHistory, destination, hosts, paths, policiesOf } from "../parts/objects.js";
+import { actions, configAndHistory, destination, hosts, origin, paths, policiesOf } from "../parts/objects.js";
 import { problemList } from "../parts/problems.js";
 import { canaryCard } from "../parts/rollouts.js";
 import { table } from "../parts/table.js";
@@ -35,7 +35,7 @@ export async function load() {
     api.history({ route: query.route, limit: 10 }),
   ]);
   const { spec } = route;
-  const splits = spec.upstreams?.map((split) => split.upstream);
+  const splits = spec.upstreams?.flatMap((split) => split.upstream ?? []);
   const upstreams = spec.upstream ? [spec.upstream] : [...new Set(splits)];
   if (spec.canary) upstreams.push(spec.canary.upstream);
   const calls = upstreams.length > 0 || spec.compose !== undefined;
@@ -54,8 +54,9 @@ export async function load() {
         " → ",
         destination(route),
         policies.length > 0 && [", with ", joined(policies)],
+        origin(spec).map((text) => `, ${text}`),
       ],
-      changeButton("Edit", (forms) => forms.editRoute(route)),
+      !spec.kubernetes && changeButton("Edit", (forms) => forms.editRoute(route)),
       actions(route),
     ),
     problems.length > 0 && card("Problems", problemList(problems, history.items, route.name)),

@@ -5,7 +5,7 @@ import { changeButton, heading, named } from "../parts/blocks.js";
 import { CHANGED, figures } from "../parts/columns.js";
 import { h } from "../parts/dom.js";
 import { gwctl } from "../parts/format.js";
-import { destination, hosts, paths, policiesOf } from "../parts/objects.js";
+import { destination, hosts, origin, paths, policiesOf } from "../parts/objects.js";
 import { search, tableCard } from "../parts/table.js";
 import { fixedRange, timeOptions, timeRange } from "../state.js";
 
@@ -48,6 +48,7 @@ export async function load() {
           style: "clipped",
           cell: ({ name, spec }) => [
             named("route", name),
+            line(origin(spec), "quiet"),
             line(Object.entries(spec.labels ?? {}).map((label) => label.join("=")), "quiet"),
           ],
         },

@@ -63,7 +63,7 @@ function why({ why, back_in_ms }) {
 /** @param {Target} target */
 function stateBadge({ state, summary, why }) {
   if (state === "in_use") return badge(why ? "warn" : "good", summary);
-  return badge(state === "drained" ? "plain" : "bad", summary);
+  return badge(state === "drained" || state === "terminating" ? "plain" : "bad", summary);
 }
 
 /** Drains a target, or ends its drain, after a confirmation. @param {Target} target */
@@ -94,6 +94,7 @@ function drainButton(target) {
 /** @param {Target[]} rows @param {string} [filter] */
 export function targetTable(rows, filter) {
   const upstream = nameColumn("upstream", (/** @type {typeof rows[number]} */ row) => row.upstream);
+  const source = { name: "Source", field: "source", value: (/** @type {Target} */ row) => row.source };
   const hasUpstream = filter || rows.some((row) => row.upstream !== rows[0].upstream);
   return table({
     label: "Targets",
@@ -104,6 +105,7 @@ export function targetTable(rows, filter) {
     columns: [
       ...(hasUpstream ? [upstream] : []),
       { name: "Target", field: "target", style: "code", value: (row) => row.target },
+      ...(rows.some((row) => !["config", "dns"].includes(row.source ?? "config")) ? [source] : []),
       {
         name: "State",
         field: "state",

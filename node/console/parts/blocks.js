@@ -131,6 +131,7 @@ export const PLURALS = {
   sink: "sinks",
   requirement: "requirements",
   floating_ip: "floating_ips",
+  registry: "registries",
 };
 
 /** The kinds whose page has the name of the kind. */

@@ -18,6 +18,7 @@ const DOCS = {
   tcp_route: "docs/reference/tcp.md",
   sink: "docs/reference/sinks.md",
   floating_ip: "docs/reference/floating-ips.md",
+  registry: "docs/reference/registries.md",
 };
 
 /** The standard types of policies, as docs/reference/policies.md groups them. */

@@ -52,7 +52,10 @@ export function destination({ name, spec: route }) {
   if (route.upstream) return [named("upstream", route.upstream), canary];
   if (route.upstreams) {
     return joined(
-      route.upstreams.map((split) => [named("upstream", split.upstream), split.when ? " (conditional)" : ""]),
+      route.upstreams.map((split) => [
+        split.upstream ? named("upstream", split.upstream) : `response ${split.respond?.status}`,
+        split.when ? " (conditional)" : "",
+      ]),
     );
   }
   const text = route.compose
@@ -70,8 +73,12 @@ export function summary(spec, length = 90) {
   return text.length > length ? `${text.slice(0, length)}…` : text || undefined;
 }
 
-/** The buttons that every object has. @param {Api.Item} item */
+/** The object in Kubernetes from which a route was generated. @param {Api.Route} route */
+export const origin = ({ kubernetes }) => kubernetes ? [`from ${kubernetes.kind} ${kubernetes.name}`] : [];
+
+/** The buttons that every object has, unless a controller owns it. @param {Api.Item} item */
 export function actions(item) {
+  if (item.name.startsWith("k8s.")) return [];
   return [
     changeButton("Edit YAML", (forms) => forms.editYaml(item)),
     changeButton("Delete", (forms) => forms.remove(item)),

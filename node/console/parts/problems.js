@@ -37,6 +37,7 @@ const TITLES = {
   FloatingIpAtRisk: (name) => `Floating IP ${name} lacks a standby node`,
   NameUnresolved: (name) => `DNS lookups fail: ${name}`,
   TargetsOut: (name) => `Upstream ${name} has unavailable targets`,
+  TargetsHeld: (name) => `Upstream ${name} holds targets that have vanished`,
   ProviderDown: (issuer) => `Identity provider ${issuer} fails`,
   ErrorsUp: (_, { impact, routes = [] }) =>
     `More ${SYMPTOMS[impact?.symptom ?? "errors"]} on ${

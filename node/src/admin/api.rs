@@ -20,6 +20,7 @@ mod guard;
 mod health;
 mod history;
 mod keys;
+mod leases;
 mod limits;
 mod login;
 pub(super) mod metrics;
@@ -77,6 +78,7 @@ pub(super) fn all_endpoints(catalog: &Catalog) -> &'static [Endpoint] {
         health::endpoints,
         history::endpoints,
         keys::endpoints,
+        leases::endpoints,
         limits::endpoints,
         login::endpoints,
         metrics::endpoints,

@@ -68,6 +68,9 @@ fn cluster_change_level(change: &ClusterChange) -> FeatureLevel {
         | ClusterChange::Unfreeze
         | ClusterChange::Drain { .. }
         | ClusterChange::Undrain { .. }
+        | ClusterChange::Register { .. }
+        | ClusterChange::Deregister { .. }
+        | ClusterChange::ExpireLeases { .. }
         | ClusterChange::Confirm { .. }
         | ClusterChange::Record
         | ClusterChange::AuditDelivered { .. }

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use super::{member::Member, questions::Question};
 
 /// The states of a target. If nodes differ, the first one counts for the cluster.
-const STATES: [&str; 5] = ["unhealthy", "ejected", "unresolved", "drained", "in_use"];
+const STATES: [&str; 7] =
+    ["unhealthy", "ejected", "unresolved", "drained", "not_ready", "terminating", "in_use"];
 /// The maximum number of nodes that a summary names for one state.
 const NAMES_MAX: usize = 2;
 

@@ -56,7 +56,7 @@ pub(super) fn calls(route: &Route, upstream: &Name) -> bool {
 }
 
 fn has_no_weight(route: &Route, upstream: &Name) -> bool {
-    route.upstreams.iter().any(|split| split.upstream == *upstream && split.weight == 0)
+    route.upstreams.iter().any(|split| split.upstream.as_ref() == Some(upstream) && split.weight == 0)
 }
 
 #[cfg(test)]

@@ -40,7 +40,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let mut by_subject: BTreeMap<String, Vec<Use<'_>>> = BTreeMap::new();
     for upstream in plan.config().upstreams.keys().filter_map(|name| plan.upstream(name)) {
         for name in upstream.failing_names() {
-            if !upstream.spec.targets.iter().any(|one| one.weight > 0 && has_name(&one.address, &name.name)) {
+            if !upstream.spec.targets.iter().any(|one| one.weight > 0 && has_name(&one.label(), &name.name)) {
                 continue;
             }
             let failing = upstream.failing_targets();

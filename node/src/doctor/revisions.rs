@@ -21,7 +21,7 @@ const FIRST_USE_MAX: Duration = Duration::from_secs(5);
 
 /// A revision that has introduced a failure.
 pub(super) struct Culprit {
-    revision: Revision,
+    pub(super) revision: Revision,
     /// What the revision did, such as "added this target".
     action: String,
 }
@@ -70,7 +70,7 @@ impl Revisions {
     pub(super) fn of_name(&self, upstream: &Name, name: &str, routes: &[Name]) -> Option<Culprit> {
         let revision = self.past.config.upstreams.get(upstream)?.changed;
         let before: Option<Upstream> = self.before(revision, Kind::Upstream, upstream);
-        if before.is_some_and(|before| !before.targets.iter().any(|target| has_name(&target.address, name))) {
+        if before.is_some_and(|before| !before.targets.iter().any(|target| has_name(&target.label(), name))) {
             return Some(Culprit { revision, action: "added this name".to_owned() });
         }
         self.of_route_move(upstream, routes)
@@ -118,7 +118,8 @@ impl Revisions {
     }
 
     fn age(&self, revision: Revision) -> Option<Duration> {
-        let at_ms = self.past.history.event_of(revision)?.at_ms;
+        // The advice for a culprit is to revert it, which is refused for the revision of a controller.
+        let at_ms = self.past.history.event_of(revision).filter(|event| !event.is_by_controller())?.at_ms;
         (at_ms >= self.started_ms).then(|| Duration::from_millis(self.now_ms.saturating_sub(at_ms)))
     }
 
@@ -150,7 +151,7 @@ fn find_harm(
     if has_worked_since || has_failed_before || target.failing_for + ONSET_MAX < age {
         return None;
     }
-    if !before.targets.iter().any(|known| known.address == target.address() && known.weight > 0) {
+    if !before.targets.iter().any(|known| known.label() == target.address() && known.weight > 0) {
         return target.worked_ago.is_none().then_some(ADDED);
     }
     let has_new_protocol = before.tls != after.tls

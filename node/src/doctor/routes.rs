@@ -194,9 +194,16 @@ pub(super) async fn collect(
     Some(Evidence { suspects, changes, traffic: ClusterTraffic { asked: question.0, nodes } })
 }
 
-/// Returns the newest revisions, each with its time in seconds since the Unix epoch.
+/// Returns the newest revisions, each with its time in seconds since the Unix epoch. Those of
+/// controllers are counted separately, so that they hide no other revision.
 fn revisions(past: &Past) -> impl Iterator<Item = (u64, model::Revision)> {
-    past.history.events().filter_map(|event| Some((event.at_ms / 1_000, event.revision?))).take(REVISIONS_MAX)
+    let mut counts = [0_usize; 2];
+    past.history.events().filter_map(move |event| {
+        let revision = event.revision?;
+        let count = &mut counts[usize::from(event.is_by_controller())];
+        *count += 1;
+        (*count <= REVISIONS_MAX).then_some((event.at_ms / 1_000, revision))
+    })
 }
 
 /// Returns the recent changes of routes that have requests.
@@ -243,7 +250,9 @@ fn find_change(
     let mut changes = timely.filter_map(|(_, revision)| Change::new(past, revision));
     changes.find(|change| {
         // The revert would delete a route that has served its clients.
-        !(is_limit && change.has_created(route)) && change.can_cause(&past.config, &node.catalog, route, harm)
+        !(is_limit && change.has_created(route))
+            && change.can_cause(&past.config, &node.catalog, route, harm)
+            && !change.is_excused_by_targets(node, past, harm)
     })
 }
 

@@ -14,6 +14,7 @@ use super::{
     list_names,
     revisions::{Revisions, blame, has_name},
 };
+use crate::blame::have_targets_changed;
 
 /// The maximum number of upstreams that are reported.
 const UPSTREAMS_MAX: usize = 50;
@@ -60,6 +61,9 @@ fn find(visit: &CheckContext<'_>, is_wanted: fn(&Outage<'_>) -> bool) -> Vec<Fou
         let routes = dependents.routes(&[outage.upstream], &[]);
         let problem = outage.describe(!routes.is_empty() || dependents.has_tcp_route(outage.upstream));
         let culprit = revisions.of_targets(outage.upstream, &outage.failing, outage.is_total(), &routes);
+        let past = visit.member.consensus.past();
+        let culprit =
+            culprit.filter(|one| !have_targets_changed(visit.node, &past, outage.upstream, one.revision));
         let age_ms = u64::try_from(outage.age().as_millis()).unwrap_or(u64::MAX);
         blame(FoundProblem { routes, since_ms: visit.now_ms.saturating_sub(age_ms), ..problem }, culprit)
     });

@@ -64,7 +64,8 @@ impl Files {
             references.iter().filter(|to| !to.is_in_expression).map(|to| to.field.as_str()).collect();
         let is_error =
             |violation: &Violation| !unchecked.contains(violation.path.as_str()) || found.contains(violation);
-        let violations = admin::document_violations(catalog, &before, &document, found.clone());
+        let mut violations = admin::document_violations(catalog, &before, &document, found.clone());
+        violations.extend(model::check::ownership(&ops, None));
         let errors: Vec<String> = violations
             .into_iter()
             .filter(is_error)

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Node;
 use crate::cluster::{
+    leases::RenewLease,
     questions::{Question, Responders},
     targets::FindTargets,
 };
@@ -27,6 +28,12 @@ pub(crate) fn add_responders(responders: &mut Responders, node: &Arc<Node>) {
     responders.add(node, poll_tap);
     responders.add(node, close_tap);
     responders.add(node, find_targets);
+    responders.add(node, renew_lease);
+}
+
+async fn renew_lease(node: Arc<Node>, renewal: RenewLease) -> Result<bool, String> {
+    let member = node.member.require()?;
+    Ok(node.renewals.renew(&member, &renewal).await)
 }
 
 async fn find_targets(node: Arc<Node>, question: FindTargets) -> Result<TargetHealthReport, String> {

@@ -1,8 +1,8 @@
-//! Keeps the addresses of targets while the DNS is down (docs/adr/0115). A node stores its DNS
-//! answers in a file, and asks the other members for names without an address.
+//! Keeps the targets while the DNS or a registry is down (docs/adr/0115). A node stores the answers
+//! of all sources, and asks the other members for the answers that it lacks.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     path::Path,
     sync::{
         Arc,
@@ -12,7 +12,7 @@ use std::{
 };
 
 use base::backoff::Backoff;
-use gateway::{DnsQuery, Resolution, SourceAnswers, Sources};
+use gateway::{Resolution, Source, SourceAnswers, Sources};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -22,20 +22,26 @@ use crate::{
     os::stored_file::StoredFile,
 };
 
+/// The answers of all sources, also of registries.
 const FILE: StoredFile = StoredFile("dns-answers");
-/// The delay after a change. It combines writes, and lets the DNS answer before members are asked.
+/// The answers that have changed since [`FILE`] was written. So a busy service does not cause
+/// writes of all other answers.
+const RECENT_FILE: StoredFile = StoredFile("recent-answers");
+/// [`FILE`] is written at once if one in this many of its answers has changed.
+const RECENT_SHARE: usize = 8;
+/// The delay after a change. It combines writes, and lets a source answer before members are asked.
 const DELAY: Duration = Duration::from_millis(200);
-/// How often a failed write is repeated, and unused names are removed from the file.
+/// How often a failed write is repeated, and unused sources are removed from the files.
 const WRITE_INTERVAL: Duration = Duration::from_secs(30);
-/// The backoff between questions to the members while a name has no address.
+/// The backoff between questions to the members while a source has no answer.
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(250), max: Duration::from_secs(10) };
-/// How long the stored answers for unused names stay after a start. After a crash, the first
+/// How long the stored answers for unused sources stay after a start. After a crash, the first
 /// config can lack the newest upstreams.
 const UNUSED_KEPT: Duration = Duration::from_secs(60);
 /// How long a new member delays readiness while it waits for addresses.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The DNS names of this node's targets.
+/// The sources of this node's targets.
 pub(crate) struct StoredSources {
     table: Arc<Sources>,
     /// The answers of the previous process.
@@ -52,13 +58,13 @@ impl StoredSources {
         Self { table, stored, started: Instant::now(), has_asked: false.into(), is_ready: false.into() }
     }
 
-    /// True if each name has an address, or if neither the DNS nor the members have one. `waited` is
+    /// True if each source has an answer, or if it has failed and the members have none. `waited` is
     /// the time since the node became a member. The result never changes back to `false`.
     pub(super) fn check_ready(&self, waited: Duration) -> bool {
-        let is_settled = |(_, resolution): &(DnsQuery, Resolution)| match resolution {
+        let is_settled = |(_, resolution): &(Source, Resolution)| match resolution {
             Resolution::Pending => false,
             Resolution::Failed => self.has_asked.load(Relaxed),
-            Resolution::Resolved(_) => true,
+            Resolution::Resolved(_) | Resolution::Listed(_) => true,
         };
         if self.is_ready.load(Relaxed) || waited >= READY_TIMEOUT {
             return true;
@@ -68,56 +74,58 @@ impl StoredSources {
         is_ready
     }
 
-    /// Returns the names that have addresses.
+    /// Returns the sources that have an answer.
     fn answers(&self) -> SourceAnswers {
-        let resolved =
-            self.table.resolutions().into_iter().filter_map(|(query, resolution)| match resolution {
-                Resolution::Resolved(addresses) => Some((query, addresses)),
-                Resolution::Pending | Resolution::Failed => None,
-            });
-        resolved.collect()
+        self.table.resolutions().into_iter().filter(|(_, result)| result.is_known()).collect()
     }
 
-    /// Returns the names without an address.
-    fn missing(&self) -> Vec<DnsQuery> {
+    /// Returns the sources without an answer.
+    fn missing(&self) -> Vec<Source> {
         let results = self.table.resolutions().into_iter();
-        results
-            .filter(|(_, result)| !matches!(result, Resolution::Resolved(_)))
-            .map(|(query, _)| query)
-            .collect()
+        results.filter(|(_, result)| !result.is_known()).map(|(source, _)| source).collect()
     }
 
-    /// Returns the answers that belong into the file.
+    /// Returns the answers that belong into [`FILE`].
     fn answers_to_store(&self) -> SourceAnswers {
-        let mut answers = self.answers();
-        if self.started.elapsed() < UNUSED_KEPT {
-            // The sort is stable, so the current answer for a name stays.
-            answers.extend(self.stored.iter().cloned());
-            answers.sort_by(|(one, _), (other, _)| one.cmp(other));
-            answers.dedup_by(|(one, _), (other, _)| one == other);
-        }
-        answers
+        let is_kept = self.started.elapsed() < UNUSED_KEPT;
+        overlay(if is_kept { self.stored.clone() } else { Vec::new() }, self.answers())
     }
+}
+
+/// Returns the answers of both lists, sorted by source. `newer` has precedence.
+fn overlay(older: SourceAnswers, newer: SourceAnswers) -> SourceAnswers {
+    let mut answers = BTreeMap::new();
+    answers.extend(older.into_iter().chain(newer));
+    answers.into_iter().collect()
 }
 
 /// Returns the answers in the data directory `data`. Blocks on file I/O.
 pub(crate) fn load(data: &Path) -> SourceAnswers {
-    FILE.load_json(data)
+    overlay(FILE.load_json(data), RECENT_FILE.load_json(data))
 }
 
-/// Stores the answers whenever they change.
+/// Stores the answers whenever they change. After a crash between the two writes, the recent answers
+/// are those of the previous round.
 pub(crate) async fn keep_stored(node: Arc<Node>) {
-    let (mut changes, mut written) = (node.sources.table.changes(), node.sources.stored.clone());
+    let (sources, data) = (&node.sources, &node.settings.data);
+    let (mut changes, mut written, mut written_at) = (sources.table.changes(), Vec::new(), Instant::now());
+    // If anything was stored, the first round must replace the recent answers.
+    let (mut recent, mut written_recent) = (Vec::new(), sources.stored.clone());
     loop {
-        FILE.update_json(&node.settings.data, node.sources.answers_to_store(), &mut written).await;
+        recent = overlay(recent, sources.table.take_unstored());
+        let is_due = recent.len() * RECENT_SHARE >= written.len() || written_at.elapsed() >= WRITE_INTERVAL;
+        if is_due && FILE.update_json(data, sources.answers_to_store(), &mut written).await {
+            (recent, written_at) = (Vec::new(), Instant::now());
+        }
+        RECENT_FILE.update_json(data, recent.clone(), &mut written_recent).await;
         sleep(DELAY).await;
         let _ = tokio::time::timeout(WRITE_INTERVAL, changes.changed()).await;
     }
 }
 
-/// Asks a member for its addresses of these names.
+/// Asks a member for its answers of these sources.
 #[derive(Serialize, Deserialize)]
-pub(super) struct GetSourceAnswers(BTreeSet<DnsQuery>);
+pub(super) struct GetSourceAnswers(BTreeSet<Source>);
 
 impl Question for GetSourceAnswers {
     const NAME: &'static str = "source_answers";
@@ -133,7 +141,7 @@ pub(super) async fn get_answers(
     Ok(answers)
 }
 
-/// Gets addresses for the names that have none, after each change of the config and at intervals.
+/// Gets answers for the sources that have none, after each change of the config and at intervals.
 pub(crate) async fn fill_missing(node: Arc<Node>, member: Arc<Member>) {
     let (mut installed, mut attempt) = (node.installed.clone(), 0_u32);
     loop {
@@ -152,7 +160,7 @@ pub(crate) async fn fill_missing(node: Arc<Node>, member: Arc<Member>) {
     }
 }
 
-async fn ask_members(node: &Node, member: &Member, missing: Vec<DnsQuery>) {
+async fn ask_members(node: &Node, member: &Member, missing: Vec<Source>) {
     let received = member.ask(&GetSourceAnswers(missing.into_iter().collect())).await;
     received.answers.values().for_each(|answers| node.sources.table.adopt(answers));
     // This node answers too.

@@ -27,12 +27,13 @@ use crate::tokens;
 pub(crate) const FILE: &str = "wrapped-key";
 /// The entries of a data directory that the first start with a key rewrites, with their temporary
 /// files. The store is rebuilt. No other entry can have a secret.
-const REWRITTEN: [&str; 10] = [
+const REWRITTEN: [&str; 11] = [
     "identity.json",
     "forming.json",
     "joining.json",
     "move.json",
     "dns-answers",
+    "recent-answers",
     "notifications",
     "rate-limits",
     "log",

@@ -154,6 +154,9 @@ impl PhaseWatch {
                     }
                     Some(doubt @ Doubt::OneClient(_)) => (Meaning::Tolerated, explain(doubt, "")),
                     Some(doubt) => (other, explain(doubt, "the nodes without the change do")),
+                    None if any_route(&|change, _| change.is_excused_by_targets(node, &past, &harm)) => {
+                        (other, "the targets have changed after the revision".to_owned())
+                    }
                     None if any_route(&|change, route| {
                         change.can_cause(&past.config, &node.catalog, route, &harm)
                     }) =>

@@ -124,6 +124,7 @@ impl Runner {
         tasks.spawn(restarted(both, |(node, member)| floating_ips::reach::watch(node, member)));
         tasks.spawn(restarted(both, |(node, member)| sources::fill_missing(node, member)));
         tasks.spawn(restarted(both, |(node, member)| expire_drains(node, member)));
+        tasks.spawn(restarted(both, |(node, member)| async move { node.renewals.expire(&member).await }));
         tasks.spawn(restarted(both, |(node, member)| write_backups(node, member)));
         tasks.spawn(restarted(both, |(node, member)| traffic::keep_copies(node.traffic.clone(), member)));
         tasks.spawn(restarted(both, |(node, member)| {

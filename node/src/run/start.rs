@@ -143,6 +143,7 @@ pub(super) async fn start(
             auth_failures,
             refusals,
             logins: Logins::default(),
+            renewals: Default::default(),
             traffic,
             backups,
             served: Mutex::new(served),

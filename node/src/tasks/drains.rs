@@ -70,7 +70,7 @@ async fn end_expired(member: &Member, mut absences: Absences, missing: Vec<Drain
     absences
 }
 
-/// Ends a drain, unless the DNS of another node still returns its address.
+/// Ends a drain, unless another node still has its address.
 async fn end_if_missing_everywhere(member: &Member, (upstream, address): Drain) -> Result<(), raft::Error> {
     let question = FindTargets::one(&upstream, &address);
     if question.ask_all(member).await.targets > 0 {

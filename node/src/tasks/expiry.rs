@@ -125,8 +125,13 @@ mod tests {
     fn only_admin_tokens_that_expired_long_ago_are_removed() {
         let mut cluster = Cluster::default();
         for (id, expires_at_ms) in [("old", Some(1_000_000)), ("new", Some(2_000_000)), ("endless", None)] {
-            let token =
-                AdminToken { digest: "d".into(), role: Role::Viewer, label: "l".into(), expires_at_ms };
+            let token = AdminToken {
+                digest: "d".into(),
+                role: Role::Viewer,
+                upstream: None,
+                label: "l".into(),
+                expires_at_ms,
+            };
             cluster.admin_tokens.insert(id.to_owned(), token);
         }
         assert_eq!(expired_tokens(&cluster, 2_000 + RETENTION_S), ["old"]);

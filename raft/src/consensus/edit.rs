@@ -37,7 +37,8 @@ pub struct Edit {
     pub ops: Vec<Op>,
     /// Objects that must be in an expected state. Otherwise the edit fails with a conflict.
     pub expect: Vec<Expect>,
-    /// The required revision of the config, if any.
+    /// The required revision of the config, if any. Later revisions by controllers only conflict
+    /// with the edit of a controller.
     pub base: Option<Revision>,
     /// The author of the change, for the audit log.
     pub author: String,
@@ -60,6 +61,11 @@ impl Edit {
     /// Returns the feature level needed to read the log entry of this edit.
     pub(crate) fn feature_level(&self, admission: &dyn Admission) -> FeatureLevel {
         admission.feature_level(&Command::Change(Change { ops: self.ops.clone(), ..Change::default() }))
+    }
+
+    /// Returns the registry whose controller makes this edit.
+    pub(crate) fn controller(&self) -> Option<&str> {
+        self.action.as_ref()?.controller(&self.author)
     }
 
     /// True if the cluster may revert the change by itself.

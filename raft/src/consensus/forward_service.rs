@@ -74,6 +74,10 @@ impl Forward for Service {
         if matches!(change, ClusterChange::Release { .. }) {
             return Err(Status::permission_denied("only the leader may complete a removal"));
         }
+        // A former leader has missed the renewals that the new leader got.
+        if matches!(change, ClusterChange::ExpireLeases { .. }) {
+            return Err(Status::permission_denied("only the leader expires leases"));
+        }
         // Otherwise a compromised follower could keep audit records from their sinks.
         if matches!(change, ClusterChange::AuditDelivered { .. }) {
             return Err(Status::permission_denied("only the leader sends the audit log"));

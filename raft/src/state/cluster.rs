@@ -1,6 +1,6 @@
 //! The records of the cluster's state besides the config.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 use model::{
     Name, NodeId,
@@ -36,8 +36,13 @@ pub(super) fn login_part(id: &str) -> Vec<u8> {
     [b"u", id.as_bytes()].concat()
 }
 
-/// Splits the cluster state into records, by key suffix (the part after the first byte). Logins are
-/// left out: there are too many to encode them for each change.
+/// Returns the key suffix of the record of a lease.
+pub(super) fn lease_part(upstream: &Name, address: SocketAddr) -> Vec<u8> {
+    format!("h{upstream}/{address}").into_bytes()
+}
+
+/// Splits the cluster state into records, by key suffix (the part after the first byte). Logins and
+/// leases are left out: there are too many to encode them for each change.
 pub(super) fn cluster_parts(cluster: &Cluster) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let mut parts = BTreeMap::new();
     if cluster.feature_level.level > 0 {
@@ -114,6 +119,10 @@ pub(super) fn insert_cluster_part(cluster: &mut Cluster, part: &[u8], value: &[u
         Some((b'd', _)) => {
             let (upstream, address) = read_json(value)?;
             cluster.drains.insert(upstream, address);
+        }
+        Some((b'h', _)) => {
+            let (upstream, address, lease) = read_json(value)?;
+            cluster.leases.insert(upstream, address, lease);
         }
         Some((b'r', [])) => cluster.default_guard = Some(read_json(value)?),
         Some((b'c', _)) => {

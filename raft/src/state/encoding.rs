@@ -8,7 +8,7 @@ use prost::Message;
 
 use super::{
     APPLIED, CLUSTER, HISTORY, OBJECT, OUTCOME, PART, PART_BYTES, PURGE, State, USAGE,
-    cluster::{cluster_parts, insert_cluster_part, login_part, secrets},
+    cluster::{cluster_parts, insert_cluster_part, lease_part, login_part, secrets},
     json, key, kind_from_byte, object_key, part_key, read_json,
 };
 use crate::{
@@ -116,6 +116,7 @@ impl State {
                 insert_cluster_part(Arc::make_mut(&mut self.cluster), rest, payload)?;
                 self.config.cluster_secrets = secrets(&self.cluster);
                 self.config.drains = self.cluster.drains.clone();
+                self.config.leases = self.cluster.leases.clone();
                 self.config.canaries = self.cluster.canaries.clone();
             }
             OUTCOME => {
@@ -144,6 +145,9 @@ impl State {
     ) -> Result<(), E> {
         let mut parts = cluster_parts(&self.cluster);
         parts.extend(self.cluster.logins.iter().map(|(id, login)| (login_part(id), json(login))));
+        for lease @ (upstream, address, _) in self.cluster.leases.iter() {
+            parts.insert(lease_part(upstream, address), json(&lease));
+        }
         for (part, value) in parts {
             each(CLUSTER, &part, &value)?;
         }

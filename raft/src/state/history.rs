@@ -4,6 +4,7 @@
 //! All nodes must keep the same records. So the limits depend only on numbers of records and on
 //! uncompressed bytes, and no clock is used.
 
+mod controllers;
 mod past;
 mod records;
 mod sinks;
@@ -26,11 +27,11 @@ pub use self::{
     unconfirmed::Unconfirmed,
 };
 
-/// How many changes of the config can be undone.
+/// How many changes of the config can be undone. As many revisions by controllers are kept besides.
 pub const CHANGES_MAX: usize = 1_000;
 /// Maximum total size of old versions, in bytes. The newest change can always be undone.
 const OLD_BYTES_MAX: u64 = 64 << 20;
-/// How many events are kept at most, besides the events of changes that can be undone.
+/// How many events are kept at most, besides those of controllers and of changes that can be undone.
 pub const EVENTS_MAX: u64 = 10_000;
 /// Maximum total size of events, in bytes. The newest [`CHANGES_MAX`] events are always kept.
 const EVENT_BYTES_MAX: u64 = 32 << 20;
@@ -46,12 +47,14 @@ pub struct History {
     event_of: OrdMap<Revision, u64>,
     /// The previous version of each object that a revision has changed. `None` if it did not exist.
     old: OrdMap<(Revision, Kind, Name), Option<StoredObject>>,
-    /// The total size of the old versions of each revision.
+    /// The total size of the old versions of each revision that can be undone.
     changes: OrdMap<Revision, u64>,
-    /// The size of all old versions.
+    /// The size of the old versions of `changes`.
     bytes: u64,
-    /// The size of all events.
+    /// The size of all events, except those of controllers.
     event_bytes: u64,
+    /// The revisions by controllers, which have limits of their own.
+    by_controllers: controllers::Revisions,
 }
 
 /// The history fields that share the head record.
@@ -64,6 +67,9 @@ struct Head {
     /// The number of the last delivered event, by sink.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     delivered: BTreeMap<Name, u64>,
+    /// The newest unbroken series of revisions by controllers: the revision before it, and its last.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    controller_series: Option<(Revision, Revision)>,
 }
 
 /// Returns the size that an old version counts towards the limit.
@@ -96,7 +102,7 @@ impl History {
 
     /// The approximate size of the history.
     pub(crate) fn bytes(&self) -> u64 {
-        self.bytes + self.event_bytes
+        self.bytes + self.event_bytes + self.by_controllers.bytes()
     }
 
     /// All events, the newest first.
@@ -109,9 +115,15 @@ impl History {
         self.events.get(self.event_of.get(&revision)?)
     }
 
-    /// True if this revision has changed objects in documents, so that it can be undone.
+    /// True if this revision has changed objects in documents, so that it can be undone. The
+    /// revisions by controllers can't.
     pub fn can_undo(&self, revision: Revision) -> bool {
         self.changes.contains_key(&revision)
+    }
+
+    /// True if the history knows what this revision has changed.
+    pub fn has_diff(&self, revision: Revision) -> bool {
+        self.can_undo(revision) || self.by_controllers.contains(revision)
     }
 
     /// True if this revision has changed this object.
@@ -151,6 +163,9 @@ impl History {
         if applied.action.is_none() && changed.is_empty() {
             return;
         }
+        if applied.action.is_some_and(|action| action.controller(applied.author).is_some()) {
+            self.begin_controller_revision(before.revision, revision, touched);
+        }
         for ((kind, name), old) in changed {
             touched.push(HistoryKey::Old(revision, kind, name.clone()));
             self.insert_old(revision, kind, name.clone(), old);
@@ -181,17 +196,16 @@ impl History {
         };
         self.insert_event(event);
         touched.push(HistoryKey::Event(number));
-        self.drop_changes(number, touched);
-        if let Some(old) = number.checked_sub(EVENTS_MAX) {
-            self.drop_event(old, touched);
-        }
+        self.drop_changes(touched);
+        self.drop_controller_revisions(touched);
         self.drop_excess_events(number, touched);
     }
 
-    /// Drops the oldest events until the others are within the limit in bytes.
+    /// Drops the oldest events until the others are within the limits.
     fn drop_excess_events(&mut self, newest_event: u64, touched: &mut Vec<HistoryKey>) {
+        let count_max = EVENTS_MAX + (self.changes.len() + self.by_controllers.count()) as u64;
         let mut from = 0_u64;
-        while self.event_bytes > EVENT_BYTES_MAX
+        while (self.events.len() as u64 > count_max || self.event_bytes > EVENT_BYTES_MAX)
             && let Some(oldest) = self.events.range(from..).next().map(|(number, _)| *number)
             && oldest + CHANGES_MAX as u64 <= newest_event
         {
@@ -204,19 +218,27 @@ impl History {
         if let Some(revision) = event.revision {
             self.event_of.insert(revision, event.number);
         }
-        self.event_bytes += event_size(&event);
+        match event.revision.filter(|_| event.is_by_controller()) {
+            Some(revision) => self.by_controllers.add(revision, event_size(&event)),
+            None => self.event_bytes += event_size(&event),
+        }
         self.events.insert(event.number, Arc::new(event));
     }
 
     fn insert_old(&mut self, revision: Revision, kind: Kind, name: Name, old: Option<StoredObject>) {
         let bytes = size(&name, old.as_ref());
-        *self.changes.entry(revision).or_default() += bytes;
-        self.bytes += bytes;
+        // When records are loaded, all events come before the old versions.
+        if self.by_controllers.contains(revision) {
+            self.by_controllers.add(revision, bytes);
+        } else {
+            *self.changes.entry(revision).or_default() += bytes;
+            self.bytes += bytes;
+        }
         self.old.insert((revision, kind, name), old);
     }
 
     /// Drops the oldest changes until the others are within the limits.
-    fn drop_changes(&mut self, newest_event: u64, touched: &mut Vec<HistoryKey>) {
+    fn drop_changes(&mut self, touched: &mut Vec<HistoryKey>) {
         while self.changes.len() > CHANGES_MAX || (self.bytes > OLD_BYTES_MAX && self.changes.len() > 1) {
             let Some((revision, bytes)) = self.changes.get_min().copied() else { return };
             // The open change must stay revertible.
@@ -225,26 +247,27 @@ impl History {
             }
             self.changes.remove(&revision);
             self.bytes -= bytes;
-            // This is the oldest remaining revision, so its versions sort first.
-            while let Some((key, _)) = self.old.get_min().filter(|((at, ..), _)| *at == revision).cloned() {
-                self.old.remove(&key);
-                let (revision, kind, name) = key;
-                touched.push(HistoryKey::Old(revision, kind, name));
-            }
+            self.drop_old_versions(revision, touched);
             self.head.since = revision;
             touched.push(HistoryKey::Head);
-            if let Some(event) = self.event_of.get(&revision).copied()
-                && event + EVENTS_MAX <= newest_event
-            {
-                self.drop_event(event, touched);
-            }
         }
     }
 
-    /// Drops an event, unless its change can be undone.
+    fn drop_old_versions(&mut self, revision: Revision, touched: &mut Vec<HistoryKey>) {
+        let first_key = |revision| (revision, Kind::ALL[0], Name::min());
+        let versions = self.old.range(first_key(revision)..first_key(revision.next()));
+        let keys: Vec<_> = versions.map(|(key, _)| key.clone()).collect();
+        for key in keys {
+            self.old.remove(&key);
+            let (revision, kind, name) = key;
+            touched.push(HistoryKey::Old(revision, kind, name));
+        }
+    }
+
+    /// Drops an event, unless the history has the diff of its change.
     fn drop_event(&mut self, number: u64, touched: &mut Vec<HistoryKey>) {
         let revision = self.events.get(&number).and_then(|event| event.revision);
-        if revision.is_some_and(|revision| self.can_undo(revision)) {
+        if revision.is_some_and(|revision| self.has_diff(revision)) {
             return;
         }
         if let Some(revision) = revision {

@@ -195,6 +195,7 @@ fn is_same_config(old: &Config, new: &Config) -> bool {
     old.revision == new.revision
         && old.cluster_secrets == new.cluster_secrets
         && old.drains == new.drains
+        && old.leases == new.leases
         && old.canaries == new.canaries
 }
 

@@ -69,8 +69,13 @@ fn form(index: u64) -> Entry {
         pepper_number: 0,
         restored_revision: 0,
     };
-    let admin_token =
-        AdminToken { digest: "d".into(), role: Role::Admin, label: "first".into(), expires_at_ms: None };
+    let admin_token = AdminToken {
+        digest: "d".into(),
+        role: Role::Admin,
+        upstream: None,
+        label: "first".into(),
+        expires_at_ms: None,
+    };
     let gossip_key = GossipKey { id: 1, secret: Secret("cd".repeat(32)) };
     let (node_id, admin_token_id) = (NodeId(1), "a".into());
     let form = ClusterChange::Form { founding, node_id, node, admin_token_id, admin_token, gossip_key };
@@ -309,8 +314,13 @@ async fn a_restore_keeps_admin_tokens_but_no_logins() {
     let (dir, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (sso, doc) = (Name::new("corp").unwrap(), r#"{"issuer":"https://idp","grants":[]}"#);
     let put_sso = Op::Put { kind: Kind::Sso, name: sso.clone(), doc: Arc::from(doc.as_bytes()) };
-    let token =
-        AdminToken { digest: "e".into(), role: Role::Admin, label: "ana".into(), expires_at_ms: None };
+    let token = AdminToken {
+        digest: "e".into(),
+        role: Role::Admin,
+        upstream: None,
+        label: "ana".into(),
+        expires_at_ms: None,
+    };
     let login = Login { token, sso, sso_changed: Revision(1), number: 0 };
     let log_in = Command::Cluster(ClusterChange::LogIn { id: "b".into(), login });
     let mut storage = Storage::open(dir.path()).unwrap();

@@ -242,6 +242,7 @@ async fn form(founder: &Running) {
         admin_token: AdminToken {
             digest: String::new(),
             role: Role::Admin,
+            upstream: None,
             label: "first".into(),
             expires_at_ms: None,
         },

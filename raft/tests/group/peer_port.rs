@@ -61,6 +61,7 @@ async fn refusals(
     let token = AdminToken {
         digest: "attacker".into(),
         role: Role::Admin,
+        upstream: None,
         label: "attacker".into(),
         expires_at_ms: None,
     };

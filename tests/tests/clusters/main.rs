@@ -41,6 +41,7 @@ mod installation;
 mod io_uring;
 mod isolation;
 mod layers;
+mod leases;
 mod limits;
 mod logins;
 mod logs;

@@ -16,8 +16,13 @@ pub(super) fn cells(spec: &Value) -> Vec<String> {
         join_items(matches().map(|one| path(&one["path"]))),
         join_items(methods),
         join_strings(&spec["policies"]),
-        action(spec),
+        action(spec) + &origin(&spec["kubernetes"]).unwrap_or_default(),
     ]
+}
+
+/// Names the object in Kubernetes from which a route was generated.
+fn origin(origin: &Value) -> Option<String> {
+    Some(format!(" (from {} {})", origin["kind"].as_str()?, origin["name"].as_str()?))
 }
 
 fn path(path: &Value) -> String {
@@ -60,7 +65,7 @@ pub(crate) fn upstreams(spec: &Value) -> String {
         };
     }
     join_items(spec["upstreams"].as_array().into_iter().flatten().map(|one| {
-        let name = one["upstream"].as_str().unwrap_or_default();
+        let name = one["upstream"].as_str().map_or_else(|| action(one), str::to_owned);
         let note = if one["when"].is_string() { " (conditional)" } else { "" };
         format!("{name}:{}{note}", one["weight"].as_u64().unwrap_or(1))
     }))
@@ -88,6 +93,11 @@ mod tests {
             ),
             (json!({"respond": {"status": 404}}), "response 404"),
             (json!({"upstream": "u"}), "u"),
+            (json!({"upstreams": [{"respond": {"status": 500}, "weight": 2}]}), "response 500:2"),
+            (
+                json!({"upstream": "u", "kubernetes": {"kind": "HTTPRoute", "name": "shop/orders"}}),
+                "u (from HTTPRoute shop/orders)",
+            ),
             (
                 json!({"upstreams": [{"upstream": "u", "when": "true"}, {"upstream": "v"}]}),
                 "u:1 (conditional), v:1",

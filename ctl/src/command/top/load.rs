@@ -194,6 +194,9 @@ async fn last_change(client: &Client, object: Option<&(Kind, String)>) -> Result
 
 async fn change(client: &Client, revision: Revision) -> Result<String, Failure> {
     let change = client.call(&GetChange { revision }).await?;
+    if change.event.is_by_controller() {
+        return Ok(describe_change(&change));
+    }
     Ok(format!("{}\nTo undo this change: gwctl revert {revision}", describe_change(&change)))
 }
 
@@ -267,7 +270,7 @@ fn target_row(target: &TargetHealth, traffic: Row) -> Row {
         name: format!("{} {}", target.upstream, target.target),
         id: target.upstream.to_string(),
         note: target.why.as_ref().map_or_else(|| state.clone(), |why| format!("{state}: {why}")),
-        is_unhealthy: !matches!(target.state.as_str(), "in_use" | "drained"),
+        is_unhealthy: !matches!(target.state.as_str(), "in_use" | "drained" | "terminating"),
         ..traffic
     }
 }

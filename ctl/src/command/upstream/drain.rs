@@ -27,7 +27,7 @@ Examples:
   gwctl upstream undrain orders 10.0.1.11:8080";
 
 /// The time between two queries for the state of the target.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The arguments of both commands.
 #[derive(Debug, Args)]

@@ -140,12 +140,12 @@ impl CompiledMatch {
     }
 
     /// Returns the rank of this match among matches with an equally specific host and path. Lower
-    /// ranks are tried first.
-    pub fn rank(&self) -> impl Ord + use<> {
+    /// ranks are tried first. Scheme, listener and port count only with `counts_connection`.
+    pub fn rank(&self, counts_connection: bool) -> impl Ord + use<> {
         use std::cmp::Reverse;
         let rank = |others: &OtherConditions| {
             let has = [others.scheme.is_some(), others.listener.is_some(), others.port.is_some()];
-            let connection = has.into_iter().filter(|has| *has).count();
+            let connection = has.into_iter().filter(|has| *has && counts_connection).count();
             let (headers, query) = (others.headers.len(), others.query.len());
             (Reverse(connection), others.methods.is_empty(), Reverse(headers), Reverse(query))
         };

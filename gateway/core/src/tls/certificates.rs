@@ -24,7 +24,8 @@ pub type Specificity = usize;
 /// The value for an exact name.
 pub const EXACT: Specificity = Specificity::MAX;
 
-/// The certificates for one host, sorted by latest expiry and then by name.
+/// The certificates for one host, sorted by latest expiry and then by name. Those from Kubernetes
+/// come last.
 type Candidates = Arc<[Arc<ServerCertificate>]>;
 
 /// A host, or a wildcard, whose last certificate was replaced or removed while this process ran.
@@ -119,11 +120,11 @@ impl Certificates {
     /// there are several, it returns one with a signature algorithm that the client supports.
     pub fn for_client(&self, hello: &ClientHello<'_>) -> Option<&Arc<ServerCertificate>> {
         let candidates = hello.server_name().and_then(|name| self.for_request(&name.to_ascii_lowercase()));
-        choose(candidates.or(self.default.as_ref())?, hello.signature_schemes())
+        choose(candidates.or(self.defaults())?, hello.signature_schemes())
     }
 
     /// Returns the certificates for the host of a handshake. Records the time if the host is lost.
-    fn for_request(&self, host: &str) -> Option<&Candidates> {
+    fn for_request(&self, host: &str) -> Option<&[Arc<ServerCertificate>]> {
         let candidates = self.for_host(host);
         let wildcard = || self.lost.get(&format!("*.{}", host.split_once('.')?.1));
         if candidates.is_none()
@@ -149,7 +150,7 @@ impl Certificates {
         if self.requesting == 0 {
             return true;
         }
-        let Some(candidates) = self.for_host(host).or(self.default.as_ref()) else { return true };
+        let Some(candidates) = self.for_host(host).or(self.defaults()) else { return true };
         candidates.iter().any(|served| served.context == context)
             || candidates.iter().all(|served| !served.requests_client_certificate())
     }
@@ -182,12 +183,31 @@ impl Certificates {
 
     /// Returns the name of the certificate that most clients get for this host.
     pub fn name_for(&self, host: &str) -> Option<&Name> {
-        Some(&self.for_host(host).or(self.default.as_ref())?.first()?.name)
+        Some(&self.for_host(host).or(self.defaults())?.first()?.name)
     }
 
-    fn for_host(&self, host: &str) -> Option<&Candidates> {
+    /// Returns how specifically the certificate for this SNI name matches (0 for the default), and
+    /// whether it is from Kubernetes.
+    pub fn best_match(&self, host: Option<&str>) -> Option<(Specificity, bool)> {
+        let named = host.and_then(|host| self.specificity(host).zip(self.for_host(host)));
+        let (specificity, candidates) = named.or_else(|| Some((0, self.defaults()?)))?;
+        Some((specificity, is_generated(candidates)))
+    }
+
+    fn for_host(&self, host: &str) -> Option<&[Arc<ServerCertificate>]> {
         let suffix = || host.split_once('.').and_then(|(_, suffix)| self.wildcard.get(suffix));
-        self.exact.get(host).or_else(suffix)
+        let found = preferred(self.exact.get(host).or_else(suffix)?);
+        if self.requesting == 0 || !is_generated(found) {
+            return Some(found);
+        }
+        // A certificate from Kubernetes must not turn off mTLS for a host.
+        let wider = suffix().into_iter().chain(&self.default).find(|wider| !is_generated(wider));
+        let wider = wider.map(|wider| preferred(wider));
+        wider.filter(|wider| wider.iter().any(|served| served.requests_client_certificate())).or(Some(found))
+    }
+
+    fn defaults(&self) -> Option<&[Arc<ServerCertificate>]> {
+        self.default.as_deref().map(preferred)
     }
 
     /// Returns the chain and key of the certificate with this name.
@@ -206,9 +226,25 @@ impl Certificates {
     }
 }
 
-fn choose<'c>(candidates: &'c Candidates, schemes: &[SignatureScheme]) -> Option<&'c Arc<ServerCertificate>> {
+/// True if all these candidates are from Kubernetes.
+fn is_generated(candidates: &[Arc<ServerCertificate>]) -> bool {
+    candidates.first().is_some_and(|first| first.name.belongs_to_controller())
+}
+
+/// Leaves out the certificates from Kubernetes, unless there are no others.
+fn preferred(candidates: &[Arc<ServerCertificate>]) -> &[Arc<ServerCertificate>] {
+    match candidates.partition_point(|served| !served.name.belongs_to_controller()) {
+        0 => candidates,
+        count => &candidates[..count],
+    }
+}
+
+fn choose<'c>(
+    candidates: &'c [Arc<ServerCertificate>],
+    schemes: &[SignatureScheme],
+) -> Option<&'c Arc<ServerCertificate>> {
     let fits = |served: &&Arc<ServerCertificate>| served.key.key.choose_scheme(schemes).is_some();
-    match &candidates[..] {
+    match candidates {
         [one] => Some(one),
         several => several.iter().find(fits).or(several.first()),
     }
@@ -220,6 +256,7 @@ fn add(candidates: Option<&Candidates>, served: &Arc<ServerCertificate>) -> Cand
     all.retain(|other| other.name != served.name);
     all.push(served.clone());
     all.sort_by(|a, b| b.not_after_s.cmp(&a.not_after_s).then_with(|| a.name.cmp(&b.name)));
+    all.sort_by_key(|served| served.name.belongs_to_controller());
     all.into()
 }
 
@@ -234,7 +271,7 @@ mod tests {
     use crate::tls::certificate::{compile, tests::self_signed};
 
     fn name_for(certificates: &Certificates, host: Option<&str>) -> Option<String> {
-        let candidates = host.and_then(|host| certificates.for_host(host)).or(certificates.default.as_ref());
+        let candidates = host.and_then(|host| certificates.for_host(host)).or(certificates.defaults());
         Some(choose(candidates?, &[SignatureScheme::ECDSA_NISTP256_SHA256])?.name.to_string())
     }
 
@@ -291,6 +328,35 @@ mod tests {
         assert_eq!(lost(&all, 1), ["*.shop.example"]);
         put(&mut all, &["*.example", "*.shop.example"]);
         assert!(lost(&all, 0).is_empty());
+    }
+
+    #[test]
+    fn a_certificate_from_kubernetes_yields_to_an_equally_specific_one() {
+        let mut all = Certificates::new(Tickets::off(), RandomState::new());
+        for (name, not_after_s) in [("k8s.p.a", 9), ("own", 5)] {
+            let name = Name::new(name).unwrap();
+            let served = compile(&name, &self_signed(&["a.example"], true), &Tickets::off()).unwrap();
+            all.insert(Arc::new(ServerCertificate { not_after_s, ..served }));
+        }
+        assert_eq!(all.for_host("a.example").unwrap().len(), 1);
+        for host in [Some("a.example"), None] {
+            assert_eq!(name_for(&all, host).as_deref(), Some("own"));
+        }
+        all.remove(&Name::new("own").unwrap());
+        assert_eq!(all.best_match(Some("a.example")), Some((EXACT, true)));
+    }
+
+    #[test]
+    fn a_certificate_from_kubernetes_does_not_turn_off_mtls() {
+        let mut all = Certificates::new(Tickets::off(), RandomState::new());
+        let mut own = self_signed(&["*.example"], false);
+        own.client = serde_json::from_value(serde_json::json!({"ca": own.chain})).unwrap();
+        for (name, spec) in [("own", own), ("k8s.p.a", self_signed(&["a.example", "a.other"], false))] {
+            all.insert(Arc::new(compile(&Name::new(name).unwrap(), &spec, &Tickets::off()).unwrap()));
+        }
+        assert_eq!(name_for(&all, Some("a.example")).as_deref(), Some("own"));
+        assert!(!all.may_serve("a.example", ClientAuthContext::NO_CLIENT));
+        assert_eq!(name_for(&all, Some("a.other")).as_deref(), Some("k8s.p.a"));
     }
 
     #[test]

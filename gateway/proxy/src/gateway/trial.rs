@@ -236,7 +236,7 @@ async fn divert_to_recorders(
         let headers = real.and_then(|real| UpstreamHeaders::compile(upstream, real, &config.secrets).ok()?);
         let recorder = Recorder {
             writes: writes(step),
-            host: target.and_then(|target| HeaderValue::from_str(&target.address).ok()),
+            host: target.and_then(|target| HeaderValue::from_str(target.address.as_deref()?).ok()),
             headers: headers.map(Arc::from),
             has_token: real.is_some_and(|real| real.token.is_some()),
             step: step.to_owned(),

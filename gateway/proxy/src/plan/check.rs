@@ -74,6 +74,7 @@ pub fn check_applied(catalog: &Catalog, config: &Config, after: &Config, change:
                 }
             }
             Kind::Certificate => check_certificate(after, name, &mut violations),
+            Kind::Registry => check_registry(after, name, &mut violations),
             Kind::TcpRoute => {
                 if let Some(entry) = after.tcp_routes.get(name) {
                     violations.extend(install::missing_upstreams(name, &entry.spec, after));
@@ -120,12 +121,21 @@ fn check_certificate(after: &Config, name: &Name, violations: &mut Violations) {
     }
 }
 
+fn check_registry(after: &Config, name: &Name, violations: &mut Violations) {
+    let ca = after.registries.get(name).and_then(|entry| entry.spec.ca.as_deref());
+    if let Some(Err(error)) = ca.map(tls::roots::read_trusted) {
+        violations.add(format!("registries.{name}.ca"), error);
+    }
+}
+
 fn check_upstream(after: &Config, name: &Name, violations: &mut Violations) {
     let Some(entry) = after.upstreams.get(name) else { return };
     for (index, target) in entry.spec.targets.iter().enumerate() {
-        if TargetHost::parse(&target.address).is_none() {
+        if let Some(address) = &target.address
+            && TargetHost::parse(address).is_none()
+        {
             let path = format!("upstreams.{name}.targets[{index}].address");
-            violations.add(path, TargetHost::error_message(&target.address));
+            violations.add(path, TargetHost::error_message(address));
         }
     }
     let certificate = |name: &Name| {
@@ -206,8 +216,13 @@ fn check_routes_of_policies(
     let kind = |config: &Config, name: &Name| Some(config.policies.get(name)?.spec.kind.clone());
     let is_retyped = |name: &Name| put.contains(name) && kind(before, name) != kind(after, name);
     for (name, entry) in &after.routes {
-        let is_affected = after.all_policies_of(&entry.spec).any(is_retyped)
-            || requirements.iter().any(|one| one.concerns(&entry.spec));
+        let is_affected = if entry.spec.kubernetes.is_some() {
+            // Such a route is closed if it does not fit a requirement.
+            entry.spec.policies.iter().any(is_retyped)
+        } else {
+            after.all_policies_of(&entry.spec).any(is_retyped)
+                || requirements.iter().any(|one| one.concerns(&entry.spec))
+        };
         if is_affected && let Err(more) = install::compile_route(catalog, name, entry, after) {
             violations.extend(more);
         }

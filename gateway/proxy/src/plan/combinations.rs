@@ -1,20 +1,45 @@
 //! Refuses combinations of policies that can't work, by their declarations.
 
+use std::collections::BTreeSet;
+
 use gateway_core::support::violations::Violations;
-use model::{Config, Name, PolicyCatalog, Route};
+use model::{Config, Kind, Name, PolicyCatalog, Route};
 use policy::{Declaration, Stage, credential_source::CredentialSource};
 
-use crate::plan::{affected::Affected, needs};
+use crate::plan::{affected::Affected, install, needs};
 
 /// Checks the routes that a change of the config `before` affects.
 pub(super) fn check(before: &Config, affected: &Affected<'_>, violations: &mut Violations) {
     for &(name, entry) in &affected.routes {
-        affected.check_route(name, &entry.spec, violations);
+        let is_changed = before.routes.get(name).is_none_or(|stored| stored.spec != entry.spec);
+        if is_changed || entry.spec.kubernetes.is_none() {
+            affected.check_route(name, &entry.spec, violations);
+        }
         // Other routes only get a warning, so that none of them can block a revocation.
-        if before.routes.get(name).is_none_or(|stored| stored.spec != entry.spec) {
+        if is_changed {
             needs::check(affected, name, &entry.spec, violations);
         }
     }
+}
+
+/// Returns a warning for each unchanged route from Kubernetes that no longer passes the checks.
+pub(super) fn closed_routes(affected: &Affected<'_>, changed: &BTreeSet<(Kind, &Name)>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for &(name, entry) in &affected.routes {
+        if entry.spec.kubernetes.is_none() || changed.contains(&(Kind::Route, name)) {
+            continue;
+        }
+        let mut violations = Violations::default();
+        affected.check_route(name, &entry.spec, &mut violations);
+        if let Err(more) = install::compile_route(affected.kinds.catalog, name, entry, affected.kinds.config)
+        {
+            violations.extend(more);
+        }
+        if let Some(first) = violations.into_vec().first() {
+            warnings.push(format!("route {name} will answer 500 until it changes in Kubernetes: {first}"));
+        }
+    }
+    warnings
 }
 
 impl Affected<'_> {

@@ -142,6 +142,11 @@ impl Plan {
         examined.sort_by(ExaminedMatch::order);
         for one in &mut examined {
             one.failed = one.route.matches[one.index].explain_mismatch(head, role);
+            if !one.route.is_attached(head) {
+                let (listener, host) = (head.arrival.listener.as_str(), head.host);
+                one.failed =
+                    Some(format!("not attached to a Gateway's listener that owns {host} on {listener}"));
+            }
         }
         // The first match wins. Later ones are outranked.
         let mut winner: Option<String> = None;

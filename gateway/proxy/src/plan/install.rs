@@ -18,7 +18,11 @@ use upstream::compiled::CompiledUpstream;
 use self::stale::{dependent_policies, in_build_order, policies_with_changed_overrides};
 pub(super) use self::stale::{names_any, routes_with_secrets};
 use crate::plan::{
-    Action, CompiledRoute, Plan, own_routes::OwnRoutes, required, route::PolicyKinds, tcp::CompiledTcpRoute,
+    Action, CompiledRoute, Plan,
+    own_routes::OwnRoutes,
+    required,
+    route::{PolicyKinds, generated},
+    tcp::CompiledTcpRoute,
 };
 
 /// A config can't be compiled. The current Plan stays in use.
@@ -44,7 +48,7 @@ impl Plan {
     /// Creates the Plan of `config`, and reuses everything that has not changed. The time is
     /// proportional to the changes, with two exceptions: all routes are examined if a policy or
     /// upstream was deleted, a policy has a new type or stage, or a requirement or secret has changed.
-    /// All upstreams are examined if a certificate, secret or drain has changed. With `http_proxy`,
+    /// All upstreams are examined if a certificate or secret has changed. With `http_proxy`,
     /// a change of a route, policy or sink examines the references of all of these.
     pub fn install(&self, config: &Config) -> Result<Plan, CompileError> {
         let mut next = self.clone();
@@ -59,11 +63,10 @@ impl Plan {
         }
         let old_secrets = std::mem::replace(&mut next.compile_context.secrets, config.secrets.clone());
         next.compile_context.drains = config.drains.clone();
+        next.compile_context.leases = config.leases.clone();
         let renewed = next.install_certificates(config, &mut violations);
         let has_removed_upstream = next.install_upstreams(config, &mut violations);
-        if self.config.drains != config.drains {
-            next.recompile(|one| self.config.drains.get(&one.name) != config.drains.get(&one.name));
-        }
+        next.recompile_named(&with_other_drains_or_leases(&self.config, config));
         if !renewed.is_empty() {
             next.recompile(|upstream| upstream.uses_certificate(&renewed));
         }
@@ -147,17 +150,23 @@ impl Plan {
         next
     }
 
-    /// Returns a Plan in which all upstreams with changed DNS answers are compiled again, or `None`
-    /// if there are none. The time is proportional to the number of upstreams.
-    pub(crate) fn refreshed(&self) -> Option<Plan> {
+    /// Returns a Plan in which these upstreams are compiled again, with the current answers of their sources.
+    pub(crate) fn refreshed(&self, outdated: &BTreeSet<Name>) -> Plan {
         let mut next = self.clone();
-        next.recompile(CompiledUpstream::is_outdated).then_some(next)
+        next.recompile_named(outdated);
+        next
     }
 
-    /// Compiles the selected upstreams again. Their specs have not changed. Returns `true` if there
-    /// are any.
-    fn recompile(&mut self, is_selected: impl Fn(&CompiledUpstream) -> bool) -> bool {
-        let old: Vec<_> = self.upstreams.values().filter(|upstream| is_selected(upstream)).cloned().collect();
+    /// Compiles the selected upstreams again. Their specs have not changed.
+    fn recompile(&mut self, is_selected: impl Fn(&CompiledUpstream) -> bool) {
+        let selected = self.upstreams.values().filter(|upstream| is_selected(upstream));
+        let names: BTreeSet<Name> = selected.map(|upstream| upstream.name.clone()).collect();
+        self.recompile_named(&names);
+    }
+
+    /// Like [`Self::recompile`], without a look at the other upstreams.
+    fn recompile_named(&mut self, names: &BTreeSet<Name>) {
+        let old: Vec<_> = names.iter().filter_map(|name| self.upstreams.get(name)).cloned().collect();
         for old in &old {
             match self.compile_upstream(&old.name, &old.spec, Some(old)) {
                 Ok(upstream) => self.put_upstream(&old.name, Some(Arc::new(upstream))),
@@ -165,7 +174,6 @@ impl Plan {
                 Err(_) => tracing::error!(upstream = %old.name, "can't compile an upstream again"),
             }
         }
-        !old.is_empty()
     }
 
     /// Returns `true` if an upstream was deleted.
@@ -308,6 +316,8 @@ impl Plan {
             let Some(route) = self.routes.get(name) else { continue };
             if route.upstreams().any(|upstream| !config.upstreams.contains_key(upstream))
                 || route.has_policies()
+                // The route may have been closed because of a policy.
+                || (route.kubernetes().is_some() && matches!(route.action, Action::Respond(_)))
             {
                 self.put_route(name, entry, config, violations);
             }
@@ -321,7 +331,12 @@ impl Plan {
         config: &Config,
         violations: &mut Violations,
     ) {
-        let mut route = match compile_route(&self.catalog, name, entry, config) {
+        let mut compiled = compile_route(&self.catalog, name, entry, config);
+        if compiled.is_err() && entry.spec.kubernetes.is_some() {
+            compiled =
+                generated::compile_closed(name, entry, &PolicyKinds { catalog: &self.catalog, config });
+        }
+        let mut route = match compiled {
             Ok(route) => route,
             Err(more) => return violations.extend(more),
         };
@@ -406,6 +421,15 @@ impl Plan {
         }
         renewed
     }
+}
+
+/// Returns the upstreams whose drains or leases differ.
+fn with_other_drains_or_leases(old: &Config, new: &Config) -> BTreeSet<Name> {
+    let names = [old, new].into_iter().flat_map(|one| one.drains.upstreams().chain(one.leases.upstreams()));
+    let differs = |name: &&Name| {
+        old.drains.get(name) != new.drains.get(name) || old.leases.get(name) != new.leases.get(name)
+    };
+    names.filter(differs).cloned().collect()
 }
 
 /// Logs what to change if a stored object uses a feature that a release has removed.

@@ -2,6 +2,7 @@
 
 mod canary;
 mod conditions;
+pub(super) mod generated;
 mod kinds;
 mod rare;
 mod weighted;
@@ -26,7 +27,7 @@ use model::{
     api::ExplainedStep,
     cluster::Role,
     requirement::RoutePolicies,
-    route::{Mirror, RouteTimeout},
+    route::{Mirror, Respond, RouteTimeout},
 };
 use policy::{Stage, facts::FactSet};
 use siphasher::sip::SipHasher13;
@@ -113,6 +114,22 @@ pub struct CompiledResponse {
     pub body: Bytes,
 }
 
+impl CompiledResponse {
+    /// Compiles the field `respond` of the route or split at `path`.
+    fn compile(spec: &Respond, path: &str, violations: &mut Violations) -> Option<Self> {
+        let mut headers = HeaderMap::new();
+        // Validation in `model` rejects any further headers.
+        for (name, value) in spec.headers.iter().take(header_map::CONFIGURED_MAX) {
+            let location = format!("{path}.respond.headers.{name}");
+            headers.extend(
+                changes::header(name, value, location, violations).map(|(name, value)| (Some(name), value)),
+            );
+        }
+        let status = StatusCode::from_u16(spec.status).ok()?;
+        Some(Self { status, headers, body: Bytes::copy_from_slice(spec.body.as_bytes()) })
+    }
+}
+
 impl CompiledRoute {
     /// Compiles a route, with the policies of those `requirements` that concern it.
     pub(crate) fn compile(
@@ -143,6 +160,9 @@ impl CompiledRoute {
         }
         if policies.iter().filter_map(|name| kinds.get(name)).any(|kind| kind.reads_received_request) {
             rare.get_or_insert_default().keeps_received_request = true;
+        }
+        if spec.kubernetes.is_some() {
+            rare.get_or_insert_default().is_generated = true;
         }
         if partial.is_some() {
             rare.get_or_insert_default().partial = partial;
@@ -224,11 +244,9 @@ impl CompiledRoute {
         self.rare.as_ref()?.canary.as_deref()
     }
 
-    /// Returns the request and response changes specific to the picked upstream, if any.
-    pub(crate) fn split_changes(&self, picked: &Name) -> Option<&SplitChanges> {
-        let splits = &self.rare.as_ref()?.splits;
-        let Action::Forward(weighted) = &self.action else { return None };
-        if splits.is_empty() { None } else { splits.get(weighted.index_of(picked)?) }
+    /// Returns what is specific to the entry of `upstreams` with this index, if anything.
+    pub(crate) fn split_changes(&self, index: usize) -> Option<&SplitChanges> {
+        self.rare.as_ref()?.splits.get(index)
     }
 
     /// Returns the prefix of this match without a trailing slash, or `None` for other patterns.
@@ -359,7 +377,7 @@ fn version(spec: &Route, policies: &RoutePolicies<'_>) -> u64 {
     let upstreams = spec
         .upstreams
         .iter()
-        .map(|choice| (&choice.upstream, &choice.when, &*choice.request, &*choice.response));
+        .map(|choice| (&choice.upstream, &choice.respond, &choice.when, &*choice.request, &*choice.response));
     let upstreams: Vec<_> = upstreams.collect();
     let action = (&spec.upstream, upstreams, &spec.redirect, &spec.respond, &spec.compose);
     let text = serde_json::to_vec(&(&*spec.request, &*spec.response, action, required)).unwrap_or_default();
@@ -384,20 +402,8 @@ impl Action {
                 Composition::compile(compose, spec, &format!("{path}.compose"), kinds, violations)
                     .map(|composition| Self::Compose(Box::new(composition)))
             }
-            (false, None, Some(respond), None) => {
-                let mut headers = HeaderMap::new();
-                // Validation in `model` rejects any further headers.
-                for (name, value) in respond.headers.iter().take(header_map::CONFIGURED_MAX) {
-                    let location = format!("{path}.respond.headers.{name}");
-                    headers.extend(
-                        changes::header(name, value, location, violations)
-                            .map(|(name, value)| (Some(name), value)),
-                    );
-                }
-                let status = StatusCode::from_u16(respond.status).ok()?;
-                let body = Bytes::copy_from_slice(respond.body.as_bytes());
-                Some(Self::Respond(Box::new(CompiledResponse { status, headers, body })))
-            }
+            (false, None, Some(respond), None) => CompiledResponse::compile(respond, path, violations)
+                .map(|fixed| Self::Respond(Box::new(fixed))),
             _ => {
                 let message = "must have exactly one of upstream, upstreams, redirect, respond and compose";
                 violations.add(path.to_owned(), message.to_owned());
@@ -487,12 +493,11 @@ mod tests {
             {"upstream":"b","request":{"headers":{"set":{"x-canary":"1"}}}}]}"#;
         let route = compile(text).unwrap();
         let Action::Forward(weighted) = &route.action else { panic!("not forwarded") };
-        for name in weighted.upstreams() {
-            let is_changed = route.split_changes(name).is_some_and(|split| !split.request.is_empty());
+        for (index, name) in weighted.upstreams().enumerate() {
+            let is_changed = route.split_changes(index).is_some_and(|split| !split.request.is_empty());
             assert_eq!(is_changed, name.as_str() == "b");
         }
         let plain = compile(r#"{"upstreams":[{"upstream":"a"},{"upstream":"b"}]}"#).unwrap();
-        let Action::Forward(weighted) = &plain.action else { panic!("not forwarded") };
-        assert!(plain.split_changes(weighted.pick(0).unwrap()).is_none());
+        assert!(plain.split_changes(0).is_none());
     }
 }

@@ -20,6 +20,7 @@ use gateway_core::message::{
     pattern::{SEGMENTS_MAX, Shape},
     reading::Reading,
 };
+use model::controller::KubernetesOrigin;
 use smallvec::SmallVec;
 
 use self::table::Table;
@@ -135,16 +136,19 @@ impl Bucket {
 }
 
 /// Returns the order of two matches whose host and path are equally specific: by the length of a
-/// regular expression, then method, headers, query, age of the route, name of the route, and
-/// position in the route.
+/// regular expression, then method, headers, query, rank in Kubernetes (other routes come
+/// first), age of the route, name of the route, and position in the route.
 pub(crate) fn precedence(
     (a, a_index): (&CompiledRoute, usize),
     (b, b_index): (&CompiledRoute, usize),
 ) -> Ordering {
     let (a_match, b_match) = (&a.matches[a_index], &b.matches[b_index]);
     let by_length = b_match.path.regex_len().cmp(&a_match.path.regex_len());
+    let (a_origin, b_origin) = (a.kubernetes(), b.kubernetes());
     by_length
-        .then_with(|| a_match.rank().cmp(&b_match.rank()))
+        // In the Gateway API, the scheme that a redirect implies makes no rule more specific.
+        .then_with(|| a_match.rank(a_origin.is_none()).cmp(&b_match.rank(b_origin.is_none())))
+        .then_with(|| a_origin.map(KubernetesOrigin::rank).cmp(&b_origin.map(KubernetesOrigin::rank)))
         .then_with(|| a.created.cmp(&b.created))
         .then_with(|| a.name.cmp(&b.name))
         .then_with(|| a_index.cmp(&b_index))
@@ -205,6 +209,7 @@ impl Router {
             let matcher = candidate.matcher();
             candidate.host == host.id
                 && matcher.path.matches(head.path)
+                && candidate.route.is_attached(head)
                 && matcher.matches_other_conditions(head, reading)
         };
         for (shape, _) in &host.shapes {

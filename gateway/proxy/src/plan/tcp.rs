@@ -12,7 +12,7 @@ use gateway_core::{
     tls::certificates::{Certificates, EXACT, Specificity},
 };
 use imbl::OrdMap;
-use model::{Name, Revision, tcp_route::PROXY_TLS};
+use model::{Name, controller::KubernetesOrigin, route, tcp_route::PROXY_TLS};
 use upstream::compiled::stats::ByWorker;
 
 use super::route::Weighted;
@@ -21,7 +21,6 @@ use super::route::Weighted;
 #[derive(Debug)]
 pub(crate) struct CompiledTcpRoute {
     pub(crate) name: Name,
-    pub(crate) created: Revision,
     pub(crate) spec: Arc<model::TcpRoute>,
     pub(crate) to: Weighted,
     /// State that is kept when the Plan changes.
@@ -33,13 +32,23 @@ impl CompiledTcpRoute {
     pub(crate) fn compile(name: &Name, entry: &model::Entry<model::TcpRoute>, old: Option<&Self>) -> Self {
         Self {
             name: name.clone(),
-            created: entry.created,
             spec: entry.spec.clone(),
             to: Weighted::new(
-                entry.spec.weighted_upstreams().map(|(upstream, weight)| (upstream, weight.into())),
+                entry.spec.weighted_upstreams().map(|(upstream, weight)| (Some(upstream), weight.into())),
             ),
             state: old.map_or_else(Arc::default, |old| old.state.clone()),
         }
+    }
+
+    /// Returns the rank among routes for the same host. The lowest wins, so routes from Kubernetes
+    /// come last.
+    pub(crate) fn rank(&self) -> (Option<(u64, &str, u16)>, &Name) {
+        (self.spec.kubernetes.as_deref().map(KubernetesOrigin::rank), &self.name)
+    }
+
+    /// False if the host belongs to a listener of a Gateway to which the route is not attached.
+    pub(crate) fn is_attached(&self, host: &str) -> bool {
+        self.spec.kubernetes.as_ref().is_none_or(|origin| origin.is_attached(route::Listener::ProxyTls, host))
     }
 }
 
@@ -95,10 +104,16 @@ pub(crate) struct TcpRoutes {
 /// The TCP routes of one listener, by host.
 #[derive(Debug, Clone)]
 pub(crate) struct Listener {
-    exact: Map<Box<str>, Arc<CompiledTcpRoute>>,
-    /// Routes for wildcards, by the text after `*.`.
-    wildcard: Map<Box<str>, Arc<CompiledTcpRoute>>,
-    any: Option<Arc<CompiledTcpRoute>>,
+    /// The routes in the order of their rank, by [`host_key`]. No list is empty.
+    by_host: Map<Box<str>, Vec<Arc<CompiledTcpRoute>>>,
+}
+
+/// The key of the routes for all hosts.
+const ANY: &str = "";
+
+/// Returns the key of a host pattern. `*.example` becomes `.example`, and `*` becomes [`ANY`].
+fn host_key(pattern: &str) -> &str {
+    pattern.strip_prefix('*').unwrap_or(pattern)
 }
 
 impl TcpRoutes {
@@ -118,17 +133,14 @@ impl TcpRoutes {
     pub(crate) fn insert(&mut self, route: &Arc<CompiledTcpRoute>) {
         self.remove(&route.name);
         for name in route.spec.listener_names() {
-            let mut listener = self.listeners.remove(name).unwrap_or_else(|| Listener {
-                exact: Map::with_hasher(self.hasher.clone()),
-                wildcard: Map::with_hasher(self.hasher.clone()),
-                any: None,
-            });
-            for pattern in route.spec.host_patterns() {
-                match (pattern, pattern.strip_prefix("*.")) {
-                    ("*", _) => listener.any = Some(route.clone()),
-                    (_, Some(suffix)) => drop(listener.wildcard.insert(suffix.into(), route.clone())),
-                    (host, None) => drop(listener.exact.insert(host.into(), route.clone())),
-                }
+            let mut listener = self
+                .listeners
+                .remove(name)
+                .unwrap_or_else(|| Listener { by_host: Map::with_hasher(self.hasher.clone()) });
+            for key in route.spec.host_patterns().map(host_key) {
+                let mut routes = listener.by_host.remove(key).unwrap_or_default();
+                routes.insert(routes.partition_point(|other| other.rank() < route.rank()), route.clone());
+                listener.by_host.insert(key.into(), routes);
             }
             self.listeners.insert(name.into(), listener);
         }
@@ -138,22 +150,16 @@ impl TcpRoutes {
     /// Removes the route with this name.
     pub(crate) fn remove(&mut self, name: &Name) {
         let Some(route) = self.by_name.remove(name) else { return };
-        // Another route may have taken over the host in the same change.
-        let is_its = |held: Option<&Arc<CompiledTcpRoute>>| held.is_some_and(|held| held.name == *name);
         for on in route.spec.listener_names() {
             let Some(mut listener) = self.listeners.remove(on) else { continue };
-            for pattern in route.spec.host_patterns() {
-                match (pattern, pattern.strip_prefix("*.")) {
-                    ("*", _) if is_its(listener.any.as_ref()) => listener.any = None,
-                    ("*", _) => {}
-                    (_, Some(suffix)) if is_its(listener.wildcard.get(suffix)) => {
-                        listener.wildcard.remove(suffix);
-                    }
-                    (host, None) if is_its(listener.exact.get(host)) => drop(listener.exact.remove(host)),
-                    _ => {}
+            for key in route.spec.host_patterns().map(host_key) {
+                let mut routes = listener.by_host.remove(key).unwrap_or_default();
+                routes.retain(|other| other.name != *name);
+                if !routes.is_empty() {
+                    listener.by_host.insert(key.into(), routes);
                 }
             }
-            if listener.reads_hello() || listener.any.is_some() {
+            if !listener.by_host.is_empty() {
                 self.listeners.insert(on.into(), listener);
             }
         }
@@ -166,48 +172,50 @@ impl TcpRoutes {
 
     /// Returns the TCP route for a connection to the TLS listener, or `None` if the gateway must
     /// terminate TLS itself. Between a route and a certificate, the more specific host pattern
-    /// wins. A catch-all route applies only if no certificate matches.
+    /// wins. A catch-all route applies only if no certificate matches. In a tie, an object from
+    /// Kubernetes yields to one from `gwctl`.
     pub(crate) fn for_tls(
         &self,
         host: Option<&str>,
         certificates: &Certificates,
     ) -> Option<&Arc<CompiledTcpRoute>> {
-        let listener = self.on(PROXY_TLS)?;
-        let named = host.and_then(|host| {
-            let (route, specificity) = listener.named(host)?;
-            certificates.specificity(host).is_none_or(|other| other <= specificity).then_some(route)
-        });
-        named.or_else(|| listener.any.as_ref().filter(|_| !certificates.has_any_for(host)))
+        let (route, specificity) = self.on(PROXY_TLS)?.best_match(host)?;
+        let is_generated = route.spec.kubernetes.is_some();
+        let wins = match certificates.best_match(host) {
+            None => true,
+            Some((other, _)) if other != specificity => other < specificity,
+            Some((_, is_other_generated)) if is_other_generated != is_generated => is_other_generated,
+            Some(_) => specificity > 0,
+        };
+        wins.then_some(route)
     }
 }
 
 impl Listener {
     /// True if the gateway must read the ClientHello to select a route.
     pub(crate) fn reads_hello(&self) -> bool {
-        !(self.exact.is_empty() && self.wildcard.is_empty())
+        self.by_host.len() > usize::from(self.any().is_some())
     }
 
     /// Returns the route for this server name (SNI), or for a client that sends none.
     pub(crate) fn for_host(&self, host: Option<&str>) -> Option<&Arc<CompiledTcpRoute>> {
-        host.and_then(|host| self.named(host)).map(|(route, _)| route).or(self.any.as_ref())
+        self.best_match(host).map(|(route, _)| route)
     }
 
     /// Returns the catch-all route.
     pub(crate) fn any(&self) -> Option<&Arc<CompiledTcpRoute>> {
-        self.any.as_ref()
+        self.by_host.get(ANY)?.first()
     }
 
     /// Returns the route with the most specific pattern for this host, and how specific the pattern
-    /// is.
-    fn named(&self, host: &str) -> Option<(&Arc<CompiledTcpRoute>, Specificity)> {
-        if let Some(route) = self.exact.get(host) {
-            return Some((route, EXACT));
-        }
-        let suffixes =
-            host.char_indices().filter(|(_, letter)| *letter == '.').map(|(at, _)| &host[at + 1..]);
-        suffixes.filter(|_| !host.starts_with('.')).find_map(|suffix| {
-            let route = self.wildcard.get(suffix)?;
-            Some((route, suffix.len()))
+    /// is. A catch-all route has 0.
+    fn best_match(&self, host: Option<&str>) -> Option<(&Arc<CompiledTcpRoute>, Specificity)> {
+        let host = host.filter(|host| !host.starts_with('.')).unwrap_or(ANY);
+        let exact = (!host.is_empty()).then_some((host, EXACT));
+        let wildcards = host.match_indices('.').map(|(at, _)| (&host[at..], host.len() - at - 1));
+        exact.into_iter().chain(wildcards).chain([(ANY, 0)]).find_map(|(key, specificity)| {
+            let route = self.by_host.get(key)?.iter().find(|route| route.is_attached(host))?;
+            Some((route, specificity))
         })
     }
 }
@@ -220,6 +228,7 @@ pub(crate) fn normalise_host(named: &str) -> String {
 #[cfg(test)]
 mod tests {
     use gateway_core::tls::tickets::Tickets;
+    use model::Revision;
     use proptest::prelude::*;
 
     use super::*;
@@ -281,6 +290,27 @@ mod tests {
             all.remove(&Name::new(name).unwrap());
         }
         assert!(all.listeners.is_empty() && all.by_name.is_empty());
+    }
+
+    #[test]
+    fn a_route_from_gwctl_wins_and_then_the_age_in_kubernetes() {
+        let generated = |created_s: u64| {
+            let listeners = serde_json::json!([
+                {"listener": "proxy-tls", "attached": true},
+                {"listener": "proxy-tls", "hostname": "b.example"},
+            ]);
+            let origin = serde_json::json!({
+                "kind": "TLSRoute", "name": "a/b", "created_s": created_s, "rule": 0, "listeners": listeners,
+            });
+            serde_json::json!({"hosts": ["*.example"], "upstream": "u", "kubernetes": origin}).to_string()
+        };
+        let (new, old, own) = (generated(9), generated(5), r#"{"hosts":["*.example"],"upstream":"u"}"#);
+        let mut all = routes(&[("k8s.p.old", old.as_str()), ("own", own), ("k8s.p.new", new.as_str())]);
+        for name in ["own", "k8s.p.old", "k8s.p.new"] {
+            assert_eq!(route_for(&all, PROXY_TLS, Some("a.example")), Some(name));
+            assert_eq!(route_for(&all, PROXY_TLS, Some("b.example")).is_some(), name == "own");
+            all.remove(&Name::new(name).unwrap());
+        }
     }
 
     #[test]

@@ -15,8 +15,8 @@ use model::{Config, Kind, Name, Op, Requirement, Route};
 use policy::{Operations, Stage};
 
 use crate::plan::{
-    Matched, Plan, affected::Affected, idle_caches, needs, required::bypasses, route::PolicyKinds,
-    shared_keys, shared_limits,
+    Matched, Plan, affected::Affected, combinations, idle_caches, needs, required::bypasses,
+    route::PolicyKinds, shared_keys, shared_limits,
 };
 
 /// At most this many routes are examined for each policy.
@@ -30,6 +30,7 @@ impl Plan {
         let changed: BTreeSet<(Kind, &Name)> = ops.iter().map(Op::target).collect();
         let mut warnings = BTreeSet::from_iter(shared_keys::warnings(&self.catalog, after, &changed));
         let affected = Affected::new(PolicyKinds { catalog: &self.catalog, config: after }, ops, Some(self));
+        warnings.extend(combinations::closed_routes(&affected, &changed).into_iter().take(ROUTES_MAX));
         warnings.extend(idle_caches::warnings(&affected).into_iter().take(ROUTES_MAX));
         warnings.extend(needs::missing_facts(&affected, self).into_iter().take(ROUTES_MAX));
         warnings.extend(needs::missing_http2(&affected, ops).into_iter().take(ROUTES_MAX));

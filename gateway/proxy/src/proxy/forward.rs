@@ -301,7 +301,7 @@ impl Flow<'_> {
 
     /// Applies the changes of the split and of the route to the response of a target.
     #[inline]
-    fn finish_target_response(
+    pub(super) fn finish_target_response(
         &self,
         route: &CompiledRoute,
         split: Option<&SplitChanges>,

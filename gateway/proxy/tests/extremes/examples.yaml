@@ -4,6 +4,9 @@
 # The objects to which the examples refer. There are also a secret, a key and a certificate `a1`.
 shared:
   version: 1
+  registries:
+    a1: {type: kubernetes}
+    consul: {type: consul, address: "http://127.0.0.1:1"}
   upstreams:
     a1: {targets: [{address: "$ORIGIN"}]}
     next: {targets: [{address: "$ORIGIN"}]}
@@ -34,8 +37,16 @@ rule_sets:
     a.conf: SecRule ARGS "@contains attack" "id:1,phase:2,deny,tag:'a1'"
 
 examples:
+  registries:
+    - {type: kubernetes, kubeconfig: kubeconfig, namespaces: [a1]}
+    - {type: kubernetes, gateway_api: {controller: a1/a1, addresses: [a1]}}
+    - {type: kubernetes, gateway_api: {service: a1/a1}}
+    - {type: consul, address: "https://a1", token: a1, ca: $CA}
   upstreams:
     - targets: [{address: "$ORIGIN"}]
+    - targets: [{registered: [10.0.0.0/8], hold: 1m}]
+    - targets: [{registry: a1, service: a1/a1, port: a1}]
+    - targets: [{registry: consul, service: a1, tags: [a1]}]
     - {targets: [{address: "$ORIGIN"}], hedge: {after: 1ms}}
     - {targets: [{address: "$ORIGIN"}], retry: {on: [connect]}, health: {passive: {on: [connect]}}}
     - {targets: [{address: "$ORIGIN"}], sticky: {cookie: a1}}
@@ -59,6 +70,7 @@ examples:
     - {upstream: a1, canary: {upstream: next, steps: [99, 100], every: 10s, by: {header: a1}}}
     - {upstreams: [{upstream: a1}], match: [{path: {prefix: /}}]}
     - {upstreams: [{upstream: a1, when: "true"}]}
+    - {upstreams: [{respond: {status: 500}}, {upstream: a1}]}
     - upstreams:
         - upstream: a1
           request:

@@ -119,6 +119,10 @@ pub(crate) fn all(root: &Value) -> Vec<Field> {
         for (condition, schema) in types {
             let mut found = Vec::new();
             walk(root, schema, &[], &mut found);
+            // Only a controller can set this field, so no document can have it.
+            found.retain(
+                |(path, ..)| !matches!(path.first(), Some(Step::Member(name)) if name == "kubernetes"),
+            );
             fields.extend(found.into_iter().map(|(path, shape, schema)| Field {
                 kind,
                 policy_type: condition["const"].clone(),

@@ -211,6 +211,12 @@ fn shared_objects(file: &Value, key: &str) -> Config {
     put(Kind::Key, NAME, json!({"consumer": NAME, "digest": digest, "hint": "abcd", "issued_at_s": 1}));
     put(Kind::Secret, NAME, json!({"value": SECRET}));
     put(Kind::Secret, "users", json!({"value": format!("{NAME}:{key}")}));
+    let kubeconfig = json!({
+        "current-context": NAME,
+        "contexts": [{"name": NAME, "context": {"cluster": NAME}}],
+        "clusters": [{"name": NAME, "cluster": {"server": "https://127.0.0.1:1"}}],
+    });
+    put(Kind::Secret, "kubeconfig", json!({"value": kubeconfig.to_string()}));
     let pair = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).unwrap();
     let value = hex(pair.to_pkcs8v1().unwrap().as_ref());
     put(

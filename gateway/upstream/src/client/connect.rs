@@ -241,6 +241,7 @@ pub(crate) fn report(to: Destination<'_>, pool: &Pool, error: &ConnectError) {
     client.counts.connect_failed(error);
     if !matches!(error, ConnectError::Exhausted(_)) {
         upstream.suspect_address(target);
+        upstream.drop_if_held(target);
         target.state.outcomes.connect_failure.store(Some(Arc::new(error.to_failure())));
     }
     let (upstream, target) = (&upstream.name, &target.label);

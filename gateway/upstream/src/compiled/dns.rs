@@ -7,7 +7,7 @@ use gateway_core::support::timer;
 use super::{CompiledUpstream, TargetHost};
 use crate::{
     endpoint::Endpoint,
-    sources::{DnsQuery, Resolution, ResolvedAddress, WatchedSource},
+    sources::{DnsQuery, Resolution, ResolvedAddress, Source, WatchedSource},
 };
 
 /// How long an address may be silent before its name is resolved again. The address of a removed
@@ -17,12 +17,13 @@ pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(500);
 impl CompiledUpstream {
     /// Returns the DNS name from which an endpoint has its address.
     fn dns_name(&self, endpoint: &Endpoint) -> Option<&WatchedSource> {
-        let query = match TargetHost::parse(endpoint.label.split_once('/')?.0)? {
+        let query = match TargetHost::parse(endpoint.label.rsplit_once('/')?.0)? {
             TargetHost::Address(_) => return None,
             TargetHost::Dns(host, _) => DnsQuery::Host(host),
             TargetHost::Service(name) => DnsQuery::Service(name),
         };
-        self.names.iter().map(|(name, _)| &**name).find(|name| name.query == query)
+        let source = Source::Dns(query);
+        self.names.iter().map(|name| &*name.entry).find(|name| name.source == source)
     }
 
     /// Resolves the name of a failing or silent endpoint again, if it has a name.
@@ -34,7 +35,7 @@ impl CompiledUpstream {
 
     /// Resolves all names again, because a request has found no target.
     pub(crate) fn suspect_names(&self) {
-        self.names.iter().for_each(|(name, _)| name.schedule.report_failure());
+        self.names.iter().for_each(|name| name.entry.schedule.report_failure());
     }
 
     /// Returns when a wait for a target that begins now counts as silence, at the latest `end_ms`.

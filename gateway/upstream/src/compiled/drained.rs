@@ -1,9 +1,14 @@
-//! The endpoints that get no new requests, because of a drain or their weight (docs/adr/0116).
+//! The endpoints that get no new requests, because of a drain, their weight or their readiness
+//! (docs/adr/0116).
 
-use std::{collections::BTreeSet, net::SocketAddr, sync::atomic::Ordering::Relaxed};
+use std::{
+    collections::{BTreeSet, HashSet},
+    net::SocketAddr,
+    sync::atomic::Ordering::Relaxed,
+};
 
 use gateway_core::support::timer;
-use model::{Upstream, drain::canonical_address};
+use model::{Upstream, drain::canonical_address, registry::Readiness};
 
 use super::CompiledUpstream;
 use crate::endpoint::Endpoint;
@@ -15,7 +20,7 @@ pub(crate) struct Drained {
     /// The addresses and DNS names of the upstream's drains.
     drains: BTreeSet<String>,
     pub(crate) endpoints: Vec<Endpoint>,
-    /// Endpoints that still had open requests when they left the upstream.
+    /// Endpoints that have left the upstream, and may still have open requests.
     pub(crate) departed: Vec<Endpoint>,
 }
 
@@ -29,19 +34,25 @@ impl Drained {
     ) -> Self {
         let this = Self { drains, endpoints: Vec::new(), departed: Vec::new() };
         let has_drain = |endpoint: &Endpoint| this.drain(endpoint.target(), Some(endpoint.address)).is_some();
+        // Requests use the endpoints of `old` until this version is installed, so the idle ones count too.
         let departed = old.into_iter().flat_map(|old| old.drained.all().chain(old.endpoints.all()));
-        let departed = departed.filter(|old| {
-            old.state.open_requests.count() > 0 && all.iter().all(|new| new.label != old.label)
-        });
-        let departed = departed.cloned().collect();
-        let is_drained = |one: &mut Endpoint| has_drain(one) || (one.weight == 0 && spec.sticky.is_none());
-        let endpoints = all.extract_if(.., is_drained).collect();
+        let labels: HashSet<&str> = all.iter().map(|new| &*new.label).collect();
+        let departed = departed.filter(|old| !labels.contains(&*old.label)).cloned().collect();
+        let is_unused = |one: &mut Endpoint| {
+            has_drain(one)
+                || one.readiness() == Readiness::NotReady
+                || (one.weight == 0 && spec.sticky.is_none())
+        };
+        let mut endpoints: Vec<_> = all.extract_if(.., is_unused).collect();
+        if all.iter().any(|one| one.weight > 0 && one.readiness() == Readiness::Ready) {
+            endpoints.extend(all.extract_if(.., |one| one.readiness() == Readiness::Terminating));
+        }
         Self { endpoints, departed, ..this }
     }
 
-    /// Returns the endpoints, also the departed ones.
-    pub(super) fn all(&self) -> impl Iterator<Item = &Endpoint> {
-        self.endpoints.iter().chain(&self.departed)
+    /// Returns the endpoints, also the departed ones with open requests.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Endpoint> {
+        self.endpoints.iter().chain(self.departed.iter().filter(|one| one.state.open_requests.count() > 0))
     }
 
     /// Returns the drain of a target of the config, or else the drain of this address of the target.

@@ -1,31 +1,38 @@
-//! Builds the endpoints of an upstream from its targets: one for each address, with DNS names
-//! resolved.
+//! Builds the endpoints of an upstream from its targets: one for each address in the config, in the
+//! DNS, in a registry, or with a lease.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{HashMap, HashSet},
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
+use base::clock;
 use model::{
     Name, Upstream, Violation,
+    registry::{Instance, Readiness, ServiceQuery},
     upstream::{Balance, Target},
 };
 
-use super::{CompileContext, CompiledUpstream, TargetHost, drained::Drained};
+use super::{CompileContext, CompiledUpstream, TargetHost, drained::Drained, held::Hold};
 use crate::{
-    endpoint::{Endpoint, Endpoints, Rank, state::TargetState},
-    sources::{DnsQuery, Resolution, ResolvedAddress, WatchedSource},
+    endpoint::{Discovery, Endpoint, Endpoints, Rank, source_name, state::TargetState},
+    sources::{DnsQuery, Resolution, ResolvedAddress, Source, outdated::Subscription},
 };
 
 /// The maximum number of endpoints of an upstream. Further addresses are ignored.
 const ENDPOINTS_MAX: usize = 10_000;
 
-/// The endpoints of an upstream, and the DNS names that they depend on.
+/// The endpoints of an upstream, and the sources that they depend on.
 #[derive(Debug)]
 pub(crate) struct GatheredEndpoints {
     pub(crate) endpoints: Endpoints,
     pub(crate) drained: Drained,
-    /// The DNS names of the targets, each with the version of the result that was used.
-    pub(crate) names: Box<[(Arc<WatchedSource>, u64)]>,
-    /// True if there are no endpoints yet, because no DNS query was answered.
-    pub(crate) is_resolving: bool,
+    pub(crate) hold: Option<Box<Hold>>,
+    pub(crate) names: Box<[Subscription]>,
+    pub(crate) services: Box<[Subscription]>,
+    /// True if a source has neither answered nor failed yet.
+    pub(crate) has_pending_source: bool,
 }
 
 /// Builds the endpoints of an upstream. Endpoints that are also in `old` keep their state.
@@ -35,110 +42,169 @@ pub(crate) fn gather(
     old: Option<&CompiledUpstream>,
     context: &CompileContext,
 ) -> Result<GatheredEndpoints, Vec<Violation>> {
-    let known_states = old.into_iter().flat_map(|old| old.endpoints.all().iter().chain(old.drained.all()));
-    let known_states = known_states.map(|endpoint| (&*endpoint.label, &endpoint.state)).collect();
-    let mut collector = Collector { known_states, all: Vec::with_capacity(spec.targets.len()) };
-    let (mut names, mut violations) = (Vec::new(), Vec::new());
-    let mut is_any_pending = false;
+    let known = old.into_iter().flat_map(|old| old.endpoints.all().iter().chain(old.drained.all()));
+    let mut collector = Collector {
+        upstream,
+        context,
+        known: known.map(|endpoint| (&*endpoint.label, endpoint)).collect(),
+        discovered: HashSet::new(),
+        all: Vec::with_capacity(spec.targets.len()),
+        names: Vec::new(),
+        services: Vec::new(),
+        has_pending_source: false,
+    };
+    let mut violations = Vec::new();
     for (index, target) in spec.targets.iter().enumerate() {
-        let Some(host) = TargetHost::parse(&target.address) else {
-            violations.push(Violation {
-                path: format!("upstreams.{upstream}.targets[{index}].address"),
-                message: TargetHost::error_message(&target.address),
-            });
-            continue;
-        };
-        let is_other_zone = context.zone.is_some() && target.zone != context.zone;
-        let rank = Rank { priority: target.priority, srv_priority: 0, is_other_zone };
-        let query = match host {
-            TargetHost::Address(_) | TargetHost::Dns(..)
-                if context.proxied.contains(upstream)
-                    && context.connector.proxy_for(&target.address, spec.tls.is_some()).is_some() =>
-            {
-                collector.add(tunneled_endpoint(target, rank, context));
-                continue;
-            }
-            TargetHost::Address(address) => {
-                let (label, weight) = (Box::<str>::from(target.address.as_str()), target.weight.into());
-                let (authority, state) = (label.clone(), TargetState::new().into());
-                collector.add(Endpoint { label, authority, address, tunnel: None, weight, state, rank });
-                continue;
-            }
-            TargetHost::Dns(host, _) => DnsQuery::Host(host),
-            TargetHost::Service(name) => DnsQuery::Service(name),
-        };
-        let name = context.sources.watch(query);
-        let (resolution, version) = name.resolution();
-        match resolution {
-            Resolution::Pending => is_any_pending |= target.weight > 0,
-            Resolution::Failed => {}
-            Resolution::Resolved(addresses) => {
-                addresses
-                    .iter()
-                    .filter_map(|address| resolved_endpoint(target, rank, address))
-                    .for_each(|one| collector.add(one));
-            }
+        match (&target.address, target.service_query()) {
+            (Some(text), _) => match TargetHost::parse(text) {
+                Some(host) => collector.add_host(target, text, host, spec.tls.is_some()),
+                None => violations.push(Violation {
+                    path: format!("upstreams.{upstream}.targets[{index}].address"),
+                    message: TargetHost::error_message(text),
+                }),
+            },
+            (None, Some(service)) => collector.add_service(target, service),
+            (None, None) => collector.add_leases(target),
         }
-        names.push((name, version));
     }
     if !violations.is_empty() {
         return Err(violations);
     }
-    if collector.all.len() == ENDPOINTS_MAX && !names.is_empty() {
-        tracing::warn!(%upstream, limit = ENDPOINTS_MAX, "the names of targets have more addresses than an upstream can use");
+    let Collector { mut all, names, services, has_pending_source, .. } = collector;
+    if all.len() == ENDPOINTS_MAX && spec.targets.len() < ENDPOINTS_MAX {
+        tracing::warn!(%upstream, limit = ENDPOINTS_MAX, "the sources of targets have more addresses than an upstream can use");
     }
+    let hold = Hold::apply(&mut all, old, context);
     let drains = context.drains.get(upstream).cloned().unwrap_or_default();
-    let drained = Drained::take_from(&mut collector.all, spec, drains, old);
-    let is_resolving = is_any_pending && collector.all.is_empty();
+    let drained = Drained::take_from(&mut all, spec, drains, old);
     let is_hashed = matches!(spec.balance, Balance::Maglev(_));
-    let endpoints =
-        Endpoints::new(collector.all, is_hashed, spec.panic_percent > 0, old.map(|old| &old.endpoints));
-    Ok(GatheredEndpoints { endpoints, drained, names: names.into(), is_resolving })
+    let endpoints = Endpoints::new(all, is_hashed, spec.panic_percent > 0, old.map(|old| &old.endpoints));
+    let (names, services) = (names.into(), services.into());
+    Ok(GatheredEndpoints { endpoints, drained, hold, names, services, has_pending_source })
 }
 
-struct Collector<'o> {
-    known_states: HashMap<&'o str, &'o Arc<TargetState>>,
+struct Collector<'c> {
+    upstream: &'c Name,
+    context: &'c CompileContext,
+    /// The endpoints of the previous version, by label.
+    known: HashMap<&'c str, &'c Endpoint>,
+    /// The labels of the endpoints from registries and leases.
+    discovered: HashSet<Box<str>>,
     all: Vec<Endpoint>,
+    names: Vec<Subscription>,
+    services: Vec<Subscription>,
+    has_pending_source: bool,
 }
 
 impl Collector<'_> {
+    /// Adds the endpoints of a target whose `address` is `text`.
+    fn add_host(&mut self, target: &Target, text: &str, host: TargetHost, has_tls: bool) {
+        let context = self.context;
+        let (query, port) = match host {
+            TargetHost::Address(_) | TargetHost::Dns(..)
+                if context.proxied.contains(self.upstream)
+                    && context.connector.proxy_for(text, has_tls).is_some() =>
+            {
+                // The HTTP proxy resolves the name. The label differs from that of a direct endpoint, so a
+                // route never inherits its connections.
+                let direct = self.endpoint(target, &format!("{text}/http_proxy"), text, ([0; 4], 0).into());
+                return self.add(Endpoint { tunnel: Some(context.connector.clone()), ..direct });
+            }
+            TargetHost::Address(address) => return self.add(self.endpoint(target, text, text, address)),
+            TargetHost::Dns(host, port) => (DnsQuery::Host(host), port),
+            TargetHost::Service(name) => (DnsQuery::Service(name), 0),
+        };
+        let (subscription, resolution) = self.subscribe(target, Source::Dns(query));
+        self.names.push(subscription);
+        let Resolution::Resolved(addresses) = resolution else { return };
+        for ResolvedAddress { ip, record } in addresses.iter() {
+            let address = SocketAddr::new(*ip, record.as_ref().map_or(port, |record| record.port));
+            let mut endpoint = self.endpoint(target, &format!("{text}/{address}"), text, address);
+            if let Some(record) = record {
+                endpoint.rank.srv_priority = record.priority;
+                endpoint.authority = format!("{}:{}", record.host.trim_end_matches('.'), record.port).into();
+                // A record with weight 0 still gets a very small share (RFC 2782).
+                endpoint.weight *= u32::from(record.weight.max(1));
+            }
+            self.add(endpoint);
+        }
+    }
+
+    fn add_service(&mut self, target: &Target, service: ServiceQuery) {
+        let (subscription, resolution) = self.subscribe(target, Source::Service(service));
+        self.services.push(subscription);
+        let Resolution::Listed(listing) = resolution else { return };
+        if let Some(vanished_ms) = listing.vanished_ms {
+            let hold_ms = clock::millis(target.hold_or_default());
+            let end_ms = vanished_ms.saturating_add(hold_ms);
+            if hold_ms == 0 || end_ms <= clock::unix_ms() {
+                return;
+            }
+            self.context.sources.mark_outdated_at(end_ms, self.upstream);
+        }
+        for instance in listing.instances.iter() {
+            self.add_instance(target, instance, listing.vanished_ms.is_some());
+        }
+    }
+
+    fn add_leases(&mut self, target: &Target) {
+        let Some(leases) = self.context.leases.get(self.upstream).cloned() else { return };
+        for (address, lease) in leases.iter().filter(|(address, _)| target.admits(address.ip())) {
+            let instance = Instance { address: *address, readiness: Readiness::Ready, zone: None, weight: 1 };
+            self.add_instance(target, &instance, lease.is_held);
+        }
+    }
+
+    fn add_instance(&mut self, target: &Target, instance: &Instance, is_held: bool) {
+        let authority = instance.address.to_string();
+        let label = format!("{}/{authority}", target.label());
+        let mut endpoint = self.endpoint(target, &label, &authority, instance.address);
+        let zone = target.zone.clone().or_else(|| instance.zone.clone());
+        endpoint.rank.is_other_zone = self.is_other_zone(zone.as_ref());
+        endpoint.weight *= u32::from(instance.weight);
+        let (source, readiness) = (source_name(target), instance.readiness);
+        endpoint.discovery = Some(Box::new(Discovery { source, readiness, zone, is_held }));
+        if self.discovered.insert(label.into()) {
+            self.add(endpoint);
+        }
+    }
+
+    fn subscribe(&mut self, target: &Target, source: Source) -> (Subscription, Resolution) {
+        let subscription = self.context.sources.subscribe(source, self.upstream);
+        let (resolution, _) = subscription.entry.resolution();
+        self.has_pending_source |= resolution == Resolution::Pending && target.weight > 0;
+        (subscription, resolution)
+    }
+
+    fn is_other_zone(&self, zone: Option<&String>) -> bool {
+        self.context.zone.is_some() && zone != self.context.zone.as_ref()
+    }
+
+    /// Returns a new endpoint with the weight, priority and zone of its target.
+    fn endpoint(&self, target: &Target, label: &str, authority: &str, address: SocketAddr) -> Endpoint {
+        let is_other_zone = self.is_other_zone(target.zone.as_ref());
+        Endpoint {
+            label: label.into(),
+            authority: authority.into(),
+            address,
+            tunnel: None,
+            discovery: None,
+            weight: target.weight.into(),
+            state: TargetState::new().into(),
+            rank: Rank { priority: target.priority, srv_priority: 0, is_other_zone },
+        }
+    }
+
     fn add(&mut self, mut endpoint: Endpoint) {
-        if let Some(state) = self.known_states.get(&*endpoint.label) {
-            endpoint.state = Arc::clone(state);
+        if let Some(known) = self.known.get(&*endpoint.label) {
+            if known.readiness() == Readiness::NotReady && endpoint.readiness() == Readiness::Ready {
+                // The slow start begins now.
+                known.state.in_use_since_ms.fetch_max(endpoint.state.in_use_since_ms.load(Relaxed), Relaxed);
+            }
+            endpoint.state = Arc::clone(&known.state);
         }
         if self.all.len() < ENDPOINTS_MAX {
             self.all.push(endpoint);
         }
     }
-}
-
-/// Returns the endpoint for a target behind the HTTP proxy, which resolves its name. Its label differs
-/// from that of a direct endpoint, so a route never inherits its connections.
-fn tunneled_endpoint(target: &Target, rank: Rank, context: &CompileContext) -> Endpoint {
-    Endpoint {
-        label: format!("{}/http_proxy", target.address).into(),
-        authority: target.address.as_str().into(),
-        address: ([0, 0, 0, 0], 0).into(),
-        tunnel: Some(context.connector.clone()),
-        weight: target.weight.into(),
-        state: TargetState::new().into(),
-        rank,
-    }
-}
-
-/// Returns the endpoint for one address of a target's DNS name.
-fn resolved_endpoint(target: &Target, mut rank: Rank, resolved: &ResolvedAddress) -> Option<Endpoint> {
-    let weight = u32::from(target.weight);
-    let (port, authority, weight) = match &resolved.record {
-        None => (target.address.rsplit_once(':')?.1.parse().ok()?, target.address.as_str().into(), weight),
-        Some(record) => {
-            rank.srv_priority = record.priority;
-            let authority = format!("{}:{}", record.host.trim_end_matches('.'), record.port);
-            // A record with weight 0 still gets a very small share (RFC 2782).
-            (record.port, authority.into(), weight * u32::from(record.weight.max(1)))
-        }
-    };
-    let address = (resolved.ip, port).into();
-    let label = format!("{}/{address}", target.address).into();
-    Some(Endpoint { label, authority, address, tunnel: None, weight, state: TargetState::new().into(), rank })
 }

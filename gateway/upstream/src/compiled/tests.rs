@@ -18,6 +18,10 @@ fn endpoints(upstream: &CompiledUpstream) -> Vec<(&str, u32)> {
     upstream.endpoints.all().iter().map(|endpoint| (&*endpoint.label, endpoint.weight)).collect()
 }
 
+fn is_outdated(context: &CompileContext) -> bool {
+    !context.sources.take_outdated().is_empty()
+}
+
 fn host(ip: &str) -> ResolvedAddress {
     ResolvedAddress { ip: ip.parse().unwrap(), record: None }
 }
@@ -70,12 +74,12 @@ fn each_address_of_a_name_is_an_endpoint_that_keeps_its_state() {
     let text = r#"{"targets":[{"address":"a:80","weight":2},{"address":"[::1]:81"}]}"#;
     let resolving = upstream(text, None, &context);
     assert_eq!(endpoints(&resolving), [("[::1]:81", 1)]);
-    assert!(!resolving.is_resolving && !resolving.is_outdated(), "there is somewhere to go");
+    assert!(!resolving.is_resolving && !is_outdated(&context), "there is somewhere to go");
     let question = DnsQuery::Host("a".into());
     answer(sources, question.clone(), &[host("10.0.0.1"), host("fd00::2")]);
-    assert!(resolving.is_outdated());
+    assert!(is_outdated(&context));
     let old = upstream(text, Some(&resolving), &context);
-    assert!(!old.is_outdated());
+    assert!(!is_outdated(&context));
     assert_eq!(endpoints(&old), [("a:80/10.0.0.1:80", 2), ("a:80/[fd00::2]:80", 2), ("[::1]:81", 1)]);
     assert_eq!(old.endpoints.all()[1].address, (IpAddr::from([0xfd00, 0, 0, 0, 0, 0, 0, 2]), 80).into());
     assert_eq!(&*old.endpoints.all()[1].authority, "a:80");
@@ -93,11 +97,11 @@ fn an_upstream_is_resolving_until_dns_answers_or_fails() {
     let resolving = upstream(text, None, &context);
     assert!(resolving.is_resolving);
     fail(sources, DnsQuery::Host("a".into()));
-    assert!(resolving.is_outdated());
+    assert!(is_outdated(&context));
     let failed = upstream(text, Some(&resolving), &context);
     assert!(!failed.is_resolving && failed.endpoints.all().is_empty());
     answer(sources, DnsQuery::Host("a".into()), &[host("10.0.0.1")]);
-    assert!(failed.is_outdated());
+    assert!(is_outdated(&context));
 }
 
 #[test]

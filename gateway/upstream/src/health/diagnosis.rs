@@ -40,7 +40,7 @@ pub enum TargetFault {
 /// An address of a target that is ejected or unhealthy, or whose requests fail.
 #[derive(Debug, Clone)]
 pub struct FailingTarget {
-    /// The target as in the config. For a DNS name, `/` and the address follow.
+    /// The target as in the config. For a DNS name, a service or a lease, `/` and the address follow.
     pub label: String,
     /// How the target fails.
     pub fault: TargetFault,
@@ -62,7 +62,7 @@ pub struct FailingTarget {
 impl FailingTarget {
     /// Returns the target as in the config.
     pub fn address(&self) -> &str {
-        self.label.split_once('/').map_or(self.label.as_str(), |(address, _)| address)
+        self.label.rsplit_once('/').map_or(self.label.as_str(), |(address, _)| address)
     }
 }
 
@@ -99,9 +99,9 @@ impl CompiledUpstream {
 
     /// Returns the DNS names of targets that can't be resolved.
     pub fn failing_names(&self) -> Vec<FailingName> {
-        let failing = self.names.iter().filter_map(|(watched, _)| {
-            let (failure, has_addresses) = watched.failure()?;
-            Some(FailingName { name: watched.name().to_owned(), failure, has_addresses })
+        let failing = self.names.iter().filter_map(|name| {
+            let (failure, has_addresses) = name.entry.failure()?;
+            Some(FailingName { name: name.entry.name().to_owned(), failure, has_addresses })
         });
         failing.collect()
     }

@@ -1,6 +1,7 @@
 //! The state of targets on this node, for the admin API.
 
 use std::{
+    borrow::Cow,
     collections::HashSet,
     net::SocketAddr,
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -11,19 +12,22 @@ use model::{
     NodeId,
     api::{LISTED_TARGETS_MAX, TargetCheckResult, TargetHealth, TargetHealthReport},
     drain::canonical_address,
+    registry::Readiness,
+    upstream::Target,
 };
 
 use super::check_history::result_ttl_ms;
 use crate::{
     compiled::CompiledUpstream,
-    endpoint::{Endpoint, health::is_ejected, state::TargetState},
+    endpoint::{Endpoint, health::is_ejected, source_name, state::TargetState},
+    sources::{Source, outdated::Subscription},
 };
 
-/// One address of a target, or a DNS name without an address.
+/// One address of a target, or a DNS name or a service without an answer.
 struct Row<'u> {
     upstream: &'u CompiledUpstream,
     /// The target as in the config.
-    target: &'u str,
+    target: Cow<'u, str>,
     endpoint: Option<&'u Endpoint>,
 }
 
@@ -39,27 +43,35 @@ pub fn targets_health<'u>(
     // Each state is read once, because it may change during the sort.
     let mut rows: Vec<_> = rows.map(|row| (row.state(), row)).collect();
     let (targets, out) = (rows.len(), rows.iter().filter(|(state, _)| *state != "in_use").count());
-    rows.sort_by_key(|(state, row)| (*state == "in_use", row.key()));
+    rows.sort_by(|(state, row), (other_state, other)| {
+        (*state == "in_use", row.key()).cmp(&(*other_state == "in_use", other.key()))
+    });
     let items = rows.iter().take(LISTED_TARGETS_MAX).map(|(state, row)| row.describe(state)).collect();
     TargetHealthReport { targets, out, items, silent: Vec::new() }
 }
 
-/// Returns at least one row for each target in the config.
+/// Returns a row for each address, and for each DNS name or service without an answer.
 fn list_rows(upstream: &CompiledUpstream) -> Vec<Row<'_>> {
-    let departed = upstream.drained.departed.iter().filter(|one| one.state.open_requests.count() > 0);
-    let endpoints = upstream.endpoints.all().iter().chain(&upstream.drained.endpoints).chain(departed);
-    let mut rows: Vec<_> =
-        endpoints.map(|one| Row { upstream, target: one.target(), endpoint: Some(one) }).collect();
-    let resolved: HashSet<&str> = rows.iter().map(|row| row.target).collect();
-    let unresolved = upstream.spec.targets.iter().filter(|one| !resolved.contains(one.address.as_str()));
-    rows.extend(unresolved.map(|one| Row { upstream, target: &one.address, endpoint: None }));
-    rows
+    let endpoints = || upstream.endpoints.all().iter().chain(upstream.drained.all());
+    let resolved: HashSet<&str> = endpoints().map(Endpoint::target).collect();
+    let unresolved = upstream.spec.targets.iter().filter(|one| !resolved.contains(&*one.label()));
+    let unresolved = unresolved.filter(|one| one.address.is_some() || lacks_answer(upstream, one));
+    let rows = endpoints().map(|one| Row { upstream, target: one.target().into(), endpoint: Some(one) });
+    rows.chain(unresolved.map(|one| Row { upstream, target: one.label(), endpoint: None })).collect()
+}
+
+/// True if the target names a service for which the node has no answer.
+fn lacks_answer(upstream: &CompiledUpstream, target: &Target) -> bool {
+    let source = target.service_query().map(Source::Service);
+    upstream.services.iter().any(|Subscription { entry, .. }| {
+        Some(&entry.source) == source.as_ref() && !entry.resolution().0.is_known()
+    })
 }
 
 impl<'u> Row<'u> {
     /// Returns the name of the upstream, and the label of the endpoint or else the DNS name.
-    fn key(&self) -> (&'u str, &'u str) {
-        (self.upstream.name.as_str(), self.endpoint.map_or(self.target, |endpoint| &*endpoint.label))
+    fn key(&self) -> (&str, &str) {
+        (self.upstream.name.as_str(), self.endpoint.map_or(&*self.target, |endpoint| &*endpoint.label))
     }
 
     fn address(&self) -> Option<SocketAddr> {
@@ -73,7 +85,7 @@ impl<'u> Row<'u> {
     }
 
     fn drain(&self) -> Option<&'u String> {
-        self.upstream.drained.drain(self.target, self.address())
+        self.upstream.drained.drain(&self.target, self.address())
     }
 
     fn has_departed(&self) -> bool {
@@ -81,8 +93,8 @@ impl<'u> Row<'u> {
             .is_some_and(|own| self.upstream.drained.departed.iter().any(|one| one.label == own.label))
     }
 
-    fn spec(&self) -> Option<&'u model::upstream::Target> {
-        self.upstream.spec.targets.iter().find(|target| target.address == self.target)
+    fn spec(&self) -> Option<&'u Target> {
+        self.upstream.spec.targets.iter().find(|target| target.label() == self.target)
     }
 
     fn weight(&self) -> u32 {
@@ -94,11 +106,23 @@ impl<'u> Row<'u> {
 
     fn state(&self) -> &'static str {
         match self.endpoint {
-            _ if self.drain().is_some() || self.has_departed() || self.weight() == 0 => "drained",
+            _ if self.drain().is_some() || self.has_departed() => "drained",
+            Some(endpoint) if endpoint.readiness() == Readiness::NotReady => "not_ready",
+            Some(endpoint) if endpoint.readiness() == Readiness::Terminating => "terminating",
+            _ if self.weight() == 0 => "drained",
             None => "unresolved",
             Some(endpoint) if endpoint.state.unhealthy.load(Relaxed) => "unhealthy",
             Some(endpoint) if is_ejected(&endpoint.state) => "ejected",
             Some(_) => "in_use",
+        }
+    }
+
+    fn source(&self) -> &'static str {
+        match (self.endpoint.and_then(|endpoint| endpoint.discovery.as_ref()), self.spec()) {
+            (Some(discovery), _) => discovery.source,
+            (None, Some(target)) if target.address.is_none() => source_name(target),
+            _ if self.target.parse::<SocketAddr>().is_ok() => "config",
+            _ => "dns",
         }
     }
 
@@ -112,7 +136,11 @@ impl<'u> Row<'u> {
                 Some("its weight is 0, but sticky sessions still use it".to_owned())
             }
             "drained" if drain.is_none() => Some("its weight is 0".to_owned()),
-            "unresolved" => Some("the DNS has returned no address".to_owned()),
+            "unresolved" if self.source() == "dns" => Some("the DNS has returned no address".to_owned()),
+            "unresolved" => Some("the registry has not answered".to_owned()),
+            "in_use" if self.endpoint.is_some_and(Endpoint::is_held) => {
+                Some("it is held, because its source has lost all targets at once".to_owned())
+            }
             "unhealthy" | "ejected" => {
                 health.and_then(|one| one.problem.load_full()).map(|why| why.to_string())
             }
@@ -120,15 +148,20 @@ impl<'u> Row<'u> {
             _ => None,
         };
         let ejected = health.filter(|_| state == "ejected");
-        let is_balanced = drain.is_none() && (self.weight() > 0 || self.upstream.spec.sticky.is_some());
+        let is_ready = self.endpoint.is_some_and(|endpoint| endpoint.readiness() == Readiness::Ready);
+        let is_balanced =
+            is_ready && drain.is_none() && (self.weight() > 0 || self.upstream.spec.sticky.is_some());
         let checked = self.endpoint.filter(|_| is_balanced && self.upstream.spec.health.active.is_some());
-        let source = if self.target.parse::<SocketAddr>().is_ok() { "config" } else { "dns" };
+        let zone = match self.endpoint.and_then(|endpoint| endpoint.discovery.as_ref()) {
+            Some(discovery) => discovery.zone.clone(),
+            None => self.spec().and_then(|target| target.zone.clone()),
+        };
         TargetHealth {
             upstream: self.upstream.name.clone(),
             target: self.key().1.to_owned(),
             address: self.address().map(|address| address.to_string()),
-            zone: self.spec().and_then(|target| target.zone.clone()),
-            source: source.to_owned(),
+            zone,
+            source: self.source().to_owned(),
             weight: self.weight(),
             state: state.to_owned(),
             summary: String::new(),

@@ -1,45 +1,37 @@
-//! Exports DNS answers, and adopts answers from an earlier process or from other nodes.
+//! Exports answers, and adopts answers from an earlier process or from other nodes.
 
-use std::sync::{Arc, Weak, atomic::Ordering::AcqRel};
+use std::sync::atomic::Ordering::AcqRel;
 
-use super::{DnsQuery, Resolution, ResolvedAddress, Sources, WatchedSource, query::ADDRESSES_MAX};
+use super::{Resolution, Source, Sources};
 
-/// DNS names with their addresses.
-pub type SourceAnswers = Vec<(DnsQuery, Arc<[ResolvedAddress]>)>;
-
-impl WatchedSource {
-    /// Uses these addresses if the name has none. Returns `true` in that case.
-    fn adopt(&self, addresses: &[ResolvedAddress]) -> bool {
-        let mut resolution = self.resolution.lock();
-        if addresses.is_empty() || matches!(*resolution, Resolution::Resolved(_)) {
-            return false;
-        }
-        *resolution = Resolution::Resolved(addresses.iter().take(ADDRESSES_MAX).cloned().collect());
-        self.version.fetch_add(1, AcqRel);
-        true
-    }
-}
+/// Sources with their answers.
+pub type SourceAnswers = Vec<(Source, Resolution)>;
 
 impl Sources {
-    /// Returns the result of each name that is in use, sorted by name.
-    pub fn resolutions(&self) -> Vec<(DnsQuery, Resolution)> {
-        let sources: Vec<_> = self.known.lock().values().filter_map(Weak::upgrade).collect();
-        let mut results: Vec<_> =
-            sources.iter().map(|name| (name.query.clone(), name.resolution().0)).collect();
-        results.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
-        results
+    /// Returns the result of each source that is in use, in any order.
+    pub fn resolutions(&self) -> SourceAnswers {
+        self.entries().iter().map(|entry| (entry.source.clone(), entry.resolution().0)).collect()
     }
 
-    /// Gives these addresses to the names that are in use and have none. The next successful query
+    /// Returns the answers that have changed since the last call.
+    pub fn take_unstored(&self) -> SourceAnswers {
+        let changed = self.entries().into_iter().filter(|entry| entry.is_unstored.swap(false, AcqRel));
+        let answers = changed.map(|entry| (entry.source.clone(), entry.resolution().0));
+        answers.filter(|(_, answer)| answer.is_known()).collect()
+    }
+
+    /// Gives these answers to the sources that are in use and have none. The next successful query
     /// replaces them.
     pub fn adopt(&self, answers: &SourceAnswers) {
-        let mut has_changed = false;
-        for (query, addresses) in answers {
-            let name = self.known.lock().get(query).and_then(Weak::upgrade);
-            has_changed |= name.is_some_and(|name| name.adopt(addresses));
-        }
-        if has_changed {
-            self.changed.send_replace(());
+        for (source, answer) in answers {
+            let is_valid = match (source, answer) {
+                (Source::Dns(_), Resolution::Resolved(addresses)) => !addresses.is_empty(),
+                (Source::Service(_), Resolution::Listed(_)) => true,
+                _ => false,
+            };
+            if let Some(entry) = self.find(source).filter(|_| is_valid) {
+                self.update(&entry, |old| (!old.is_known()).then(|| answer.clone()));
+            }
         }
     }
 }
@@ -47,22 +39,31 @@ impl Sources {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sources::{DnsQuery, ResolvedAddress};
+
+    fn host(name: &str) -> Source {
+        Source::Dns(DnsQuery::Host(name.into()))
+    }
+
+    fn addresses(last: u8) -> Resolution {
+        Resolution::Resolved([ResolvedAddress { ip: [10, 0, 0, last].into(), record: None }].into())
+    }
 
     #[test]
     fn adopted_addresses_never_replace_known_ones() {
         let (sources, _queries) = Sources::new();
-        let query = DnsQuery::Host("a".into());
-        let watched = sources.watch(query.clone());
-        let addresses = |last: u8| -> Arc<[ResolvedAddress]> {
-            [ResolvedAddress { ip: [10, 0, 0, last].into(), record: None }].into()
-        };
-        let has =
-            |last| matches!(watched.resolution().0, Resolution::Resolved(known) if known == addresses(last));
-        sources.adopt(&vec![(query.clone(), Vec::new().into()), (query.clone(), addresses(1))]);
+        let watched = sources.watch(host("a"));
+        sources.adopt(&vec![(host("a"), Resolution::Resolved(Vec::new().into())), (host("a"), addresses(1))]);
         sources.store(&watched, Resolution::Failed);
-        assert!(has(1));
-        sources.store(&watched, Resolution::Resolved(addresses(2)));
-        sources.adopt(&vec![(query, addresses(3)), (DnsQuery::Host("unused".into()), addresses(3))]);
-        assert!(has(2) && sources.resolutions().len() == 1);
+        assert_eq!(watched.resolution().0, addresses(1));
+        sources.store(&watched, addresses(2));
+        sources.adopt(&vec![(host("a"), addresses(3)), (host("unused"), addresses(3))]);
+        assert_eq!(sources.resolutions(), [(host("a"), addresses(2))]);
+    }
+
+    #[test]
+    fn the_stored_form_of_dns_answers_stays_readable() {
+        let stored = r#"[[{"host":"a"},[{"ip":"10.0.0.1","record":null}]]]"#;
+        assert_eq!(serde_json::from_str::<SourceAnswers>(stored).unwrap(), [(host("a"), addresses(1))]);
     }
 }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use resolver::LookupFailure;
 
-use super::{Resolution, WatchedSource};
+use super::{Resolution, Source, WatchedSource};
 
 /// A lookup that takes longer counts as failed. With its retries, the resolver gives up much later.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
@@ -17,9 +17,12 @@ pub(super) struct LookupStatus {
 }
 
 impl WatchedSource {
-    /// Returns the DNS name.
+    /// Returns the DNS name, or the name of the service.
     pub(crate) fn name(&self) -> &str {
-        self.query.name()
+        match &self.source {
+            Source::Dns(query) => query.name(),
+            Source::Service(query) => &query.service,
+        }
     }
 
     /// Awaits a lookup of this name, and records whether it fails.

@@ -17,7 +17,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::{Resolution, Sources, WatchedSource, query};
+use super::{Resolution, Source, Sources, WatchedSource, query};
 
 /// How many queries follow the failure of an address, unless the addresses change. A record often
 /// changes some seconds after its server has stopped.
@@ -130,9 +130,10 @@ async fn keep_resolved(resolving: Rc<LookupContext>, watched: Weak<WatchedSource
 async fn resolve(resolving: &LookupContext, watched: &WatchedSource, failures: &mut u32) -> Duration {
     let Ok(_slot) = resolving.query_slots.acquire().await else { return BACKOFF.max };
     let (before, _) = watched.resolution();
-    let name = watched.query.name();
+    let Source::Dns(question) = &watched.source else { return BACKOFF.max };
+    let name = question.name();
     resolving.metrics.lookups.inc();
-    match watched.observe(Box::pin(query::resolve(&resolving.resolver, &watched.query, &before))).await {
+    match watched.observe(Box::pin(query::resolve(&resolving.resolver, question, &before))).await {
         Ok(found) => {
             if *failures > 0 {
                 resolving.metrics.failing.dec();

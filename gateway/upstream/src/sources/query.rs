@@ -10,7 +10,7 @@ use resolver::{
 use super::{DnsQuery, Resolution, ResolvedAddress, SrvRecord};
 
 /// The maximum number of addresses that are used per name.
-pub(super) const ADDRESSES_MAX: usize = 1_000;
+const ADDRESSES_MAX: usize = 1_000;
 /// The maximum number of SRV records of a service whose hosts are resolved.
 const HOSTS_MAX: usize = 256;
 

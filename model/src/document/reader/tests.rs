@@ -28,7 +28,6 @@ fn all_errors_of_an_object_are_reported_at_once() {
             "it.policies: is the number 7, but must be a list",
             "it.respond.colour: there is no such field: there are status, headers and body",
             "it.respond.status: is the text \"200\", but must be an integer from 0 to 65535",
-            "it.upstreams[0]: lacks the field upstream",
             "it.upstreams[1].upstream: \"A\" is not a name: 1 to 253 of a-z, 0-9, '-', '_' and '.', with a letter or digit at both ends",
             "it.upstreams[1].weight: is the number -1, but must be an integer from 0 to 65535",
         ]

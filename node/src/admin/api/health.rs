@@ -64,7 +64,7 @@ fn has_drain(member: &Member, upstream: &Name, address: &str) -> bool {
     member.consensus.cluster().borrow().drains.contains(upstream, address)
 }
 
-fn find_upstream(member: &Member, name: &Name) -> Result<Arc<Upstream>, Refusal> {
+pub(super) fn find_upstream(member: &Member, name: &Name) -> Result<Arc<Upstream>, Refusal> {
     let config = member.consensus.config().borrow().clone();
     config.upstreams.get(name).map(|entry| entry.spec.clone()).ok_or_else(|| {
         let known = config.upstreams.iter().map(|(known, _)| known.as_str());
@@ -77,7 +77,7 @@ async fn find_target(member: &Member, upstream: &Name, address: &str) -> Result<
     let spec = find_upstream(member, upstream)?;
     let question = FindTargets::one(upstream, address);
     let rows = question.ask_all(member).await.items;
-    if rows.is_empty() && spec.targets.iter().all(|target| canonical_address(&target.address) != address) {
+    if rows.is_empty() && spec.targets.iter().all(|target| canonical_address(&target.label()) != address) {
         return Err(Refusal::not_found(format!(
             "upstream {upstream} has no target {address}: `gwctl targets --upstream {upstream}` lists them"
         )));

@@ -81,6 +81,7 @@ fn object(query: &ListChanges) -> Option<(Kind, &Name)> {
         sink,
         requirement,
         floating_ip,
+        registry,
     } = query;
     let names = [
         (Kind::Upstream, upstream),
@@ -92,6 +93,7 @@ fn object(query: &ListChanges) -> Option<(Kind, &Name)> {
         (Kind::Sink, sink),
         (Kind::Requirement, requirement),
         (Kind::FloatingIp, floating_ip),
+        (Kind::Registry, registry),
     ];
     names.into_iter().find_map(|(kind, name)| Some((kind, name.as_ref()?)))
 }
@@ -109,7 +111,7 @@ pub(super) fn find_related(node: &Node, config: &Config, kind: Kind, name: &Name
 /// Without `objects`, any change counts.
 pub(super) fn is_listed(past: &Past, revision: Revision, objects: Option<&[(Kind, Name)]>) -> bool {
     let has_changed = |(kind, name): &(Kind, Name)| past.history.has_changed(revision, *kind, name);
-    past.history.can_undo(revision) && objects.is_none_or(|objects| objects.iter().any(has_changed))
+    past.history.has_diff(revision) && objects.is_none_or(|objects| objects.iter().any(has_changed))
 }
 
 async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<HistoryReport> {

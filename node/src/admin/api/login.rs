@@ -119,6 +119,10 @@ fn refuse(node: &Node, call: &Context, label: Option<&str>, code: Code, text: St
 /// Different people never share a label: a long one ends with `%%` and a digest.
 fn label(sso: &Name, who: &str) -> String {
     let mut label = format!("{sso}:");
+    // A login must not look like a controller. No name has a slash.
+    if label == model::controller::AUTHOR_PREFIX {
+        label.insert_str(0, "sso/");
+    }
     for byte in who.bytes() {
         if byte.is_ascii_graphic() && byte != b'%' {
             label.push(char::from(byte));
@@ -144,6 +148,7 @@ mod tests {
         assert_eq!(of("a\n\u{1b}[2J b%0A\u{430}"), "corp:a%0A%1B[2J%20b%250A%D0%B0");
         let [one, other] = ["1", "2"].map(|end| of(&format!("{}{end}", "é".repeat(500))));
         assert!(one != other && one.len() == LABEL_BYTES_MAX, "{one}");
+        assert_eq!(label(&Name::new("kubernetes").unwrap(), "prod"), "sso/kubernetes:prod");
         let long = of(&"a".repeat(500));
         assert_ne!(of(long.strip_prefix("corp:").unwrap()), long);
     }

@@ -263,7 +263,8 @@ async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult
 
 /// Checks a change and returns its effects, without making it.
 async fn preview(node: &Node, call: &Context, config: &Config, change: Change) -> Answer<WriteResult> {
-    let mut violations = admission::violations(&node.catalog, config, &change);
+    let mut violations = model::check::ownership(&change.ops, None);
+    violations.extend(admission::violations(&node.catalog, config, &change));
     if let Some(member) = node.member.get() {
         let cluster = member.consensus.cluster().borrow().clone();
         violations.extend(model::check::floating_ips_of_members(&change.ops, &cluster));
@@ -302,8 +303,9 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
         let mut change = document.change(&config, request.prune);
         keys::delete_expired(&config, &mut change.ops);
         if request.dry_run {
-            if let Some(base) = requested_base.filter(|base| *base != config.revision) {
-                let member = &*node.member()?;
+            let member = &*node.member()?;
+            let bases = member.consensus.past().history.oldest_base(config.revision)..=config.revision;
+            if let Some(base) = requested_base.filter(|base| !bases.contains(base)) {
                 let since = history::describe_since(member, base, config.revision).await;
                 let detail = format!("the config is at revision {}{since}", config.revision);
                 return Err(Refusal::new(StatusCode::PRECONDITION_FAILED, "conflict", detail));

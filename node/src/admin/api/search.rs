@@ -50,8 +50,11 @@ fn texts<'c>(
             texts.extend(consumer.labels.values().filter_map(|value| label(value)));
         }
         Kind::Upstream => {
-            let targets = &config.upstreams.get(name)?.spec.targets;
-            texts.extend(targets.iter().map(|target| ("target", target.address.as_str())));
+            for target in &config.upstreams.get(name)?.spec.targets {
+                let sources = target.address.iter().chain(&target.service).chain(&target.registered);
+                texts.extend(sources.map(|source| ("target", source.as_str())));
+                texts.extend(target.registry.iter().map(|registry| ("target", registry.as_str())));
+            }
         }
         Kind::Key => {
             let key = config.keys.get(name.as_str())?;

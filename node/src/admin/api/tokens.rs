@@ -8,7 +8,7 @@ use model::{
         CreateAdminToken, CreateJoinToken, DeleteAdminToken, DeleteJoinToken, Items, ListAdminTokens,
         ListJoinTokens, NewAdminToken, NewJoinToken, TokenInfo,
     },
-    cluster::ClusterChange,
+    cluster::{AdminToken, ClusterChange, Role},
 };
 
 use super::cluster;
@@ -42,6 +42,7 @@ async fn list_join(node: Arc<Node>, _: Call<ListJoinTokens>) -> Answer<Items<Tok
     let tokens = cluster.join_tokens.iter().map(|(id, token)| TokenInfo {
         id: id.clone(),
         role: None,
+        upstream: None,
         label: String::new(),
         expires_at_ms: Some(token.expires_at_ms),
         uses_left: Some(token.uses_left),
@@ -82,6 +83,7 @@ async fn list_admin(node: Arc<Node>, _: Call<ListAdminTokens>) -> Answer<Items<T
     let tokens = cluster.all_admin_tokens().map(|(id, token)| TokenInfo {
         id: id.clone(),
         role: Some(token.role),
+        upstream: token.upstream.clone(),
         label: token.label.clone(),
         expires_at_ms: token.expires_at_ms,
         uses_left: None,
@@ -94,11 +96,24 @@ async fn make_admin(node: Arc<Node>, call: Call<CreateAdminToken>) -> Answer<New
     if request.label.is_empty() || request.label.len() > LABEL_BYTES_MAX {
         return Err(Refusal::invalid("label must name the owner of the token, in 1 to 128 bytes"));
     }
+    if request.upstream.is_some() != (request.role == Role::Registrar) {
+        return Err(Refusal::invalid(
+            "the role registrar needs an upstream (--upstream), and other roles take none",
+        ));
+    }
+    if request.label.starts_with(model::controller::AUTHOR_PREFIX) {
+        return Err(Refusal::invalid(
+            "labels that begin with `kubernetes:` are for controllers: choose another",
+        ));
+    }
     let expires_at_ms = ttl_ms(request.ttl.as_deref())?.map(|ttl| clock::unix_ms() + ttl);
     let token = tokens::Admin::generate();
     let change = ClusterChange::PutAdminToken {
         id: token.id.clone(),
-        token: token.stored(request.role, request.label, expires_at_ms),
+        token: AdminToken {
+            upstream: request.upstream,
+            ..token.stored(request.role, request.label, expires_at_ms)
+        },
     };
     let member = &*node.member()?;
     cluster::propose(member, &call, change).await?;

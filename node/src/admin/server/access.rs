@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use base::clock;
 use http::Request;
 use model::{
+    Name,
     api::{Declaration, GetSession, Operation, ROLE_HEADER},
     cluster::{Cluster, Role, Secret},
     event::Action,
@@ -35,7 +36,8 @@ impl Credential {
             }
         }?;
         let (label, token_id) = (token.label.clone(), id.to_owned());
-        Some(Caller { label, role: token.role, token_id, credential: Some(self.clone()) })
+        let upstream = token.upstream.clone();
+        Some(Caller { label, role: token.role, token_id, upstream, credential: Some(self.clone()) })
     }
 }
 
@@ -48,6 +50,8 @@ pub(crate) struct Caller {
     pub(crate) role: Role,
     /// Empty if the caller has no credential.
     pub(crate) token_id: String,
+    /// The upstream of a registrar.
+    upstream: Option<Name>,
     /// `None` on the local socket, and for operations that need no token.
     credential: Option<Credential>,
 }
@@ -55,7 +59,15 @@ pub(crate) struct Caller {
 impl Caller {
     /// Returns a caller that needs no credential.
     pub(crate) fn new(label: &str, role: Role) -> Self {
-        Self { label: label.to_owned(), role, token_id: String::new(), credential: None }
+        Self { label: label.to_owned(), role, token_id: String::new(), upstream: None, credential: None }
+    }
+
+    /// True if the request registers or deregisters a target of this registrar's upstream.
+    fn may_register(&self, operation: &Declaration, path: &str) -> bool {
+        let Some(upstream) = self.upstream.as_ref().filter(|_| operation.admits_registrar) else {
+            return false;
+        };
+        operation.match_path(path).is_some_and(|values| values.contains(&("name", upstream.to_string())))
     }
 
     /// Fails if the caller's token or session has expired or was deleted since the request began,
@@ -127,6 +139,16 @@ fn authorize(
         }
     };
     let is_read_only = is_read_only(request);
+    if caller.role == Role::Registrar {
+        if !is_read_only && caller.may_register(operation, request.uri().path()) {
+            return Ok(caller);
+        }
+        node.refusals.add(RefusalReason::RoleTooLow, Some(&caller.label), action.clone());
+        let upstream = caller.upstream.as_ref().map_or("", Name::as_str);
+        return Err(Refusal::denied(format!(
+            "the token has the role registrar, and may only register and deregister targets of upstream {upstream}"
+        )));
+    }
     if is_read_only {
         caller.role = Role::Viewer;
     }

@@ -73,6 +73,10 @@ pub(super) fn check(name: &Name, sso: &Sso, violations: &mut Violations) {
         if let Err(problems) = Program::compile(&grant.when, &claims_scope()) {
             violations.add_problems(&path(&format!("grants[{index}].when")), &problems);
         }
+        if grant.role == Role::Registrar {
+            let message = "must be viewer, operator or admin. A registrar needs `gwctl token create`";
+            violations.add(path(&format!("grants[{index}].role")), message.to_owned());
+        }
     }
 }
 

@@ -37,6 +37,8 @@ struct ProjectedState<'a> {
     config: Config,
     /// The id of the change that produces the revision of `config`.
     made_by: u64,
+    /// The revision after which only controllers have changed `config`.
+    oldest_base: Revision,
     cluster: &'a Cluster,
     /// The members that earlier jobs of the batch remove.
     removed: Vec<NodeId>,
@@ -57,6 +59,7 @@ pub(super) fn check(
     let State { config, made_by, cluster, history, .. } = state_machine.state();
     let waiting = history.unconfirmed().map(|change| state_machine.waiting_for(change));
     let mut expected = ProjectedState {
+        oldest_base: history.oldest_base(config.revision),
         config,
         made_by,
         cluster: &cluster,
@@ -220,6 +223,10 @@ impl ProjectedState<'_> {
 
     /// Returns the config with the edit applied.
     fn check_edit(&self, edit: &Edit) -> Result<Config, Error> {
+        let foreign = model::check::ownership(&edit.ops, edit.controller());
+        if !foreign.is_empty() {
+            return Err(Error::Invalid(foreign));
+        }
         // A certificate must not expire because admins have stopped their own changes.
         let is_renewal = self.is_renewal(edit);
         if let Some(ConfigFreeze { reason, by, .. }) = &self.cluster.freeze
@@ -271,6 +278,9 @@ impl ProjectedState<'_> {
         }
         if self.config.revision != before.revision {
             self.made_by = link.id;
+            if edit.controller().is_none() {
+                self.oldest_base = self.config.revision;
+            }
             if let Some(change) = Unconfirmed::new(self.config.revision, &request) {
                 self.waiting = Some(PendingConfirmation::from_now(change));
             }
@@ -316,7 +326,9 @@ impl ProjectedState<'_> {
     fn check_expectations(&self, edit: &Edit) -> Result<(), Error> {
         let current = self.config.revision;
         let conflict = |what: String| Err(Error::Conflict { what, current });
-        if let Some(base) = edit.base.filter(|base| *base != current) {
+        // Controllers change only their own objects, so a busy one must not starve other authors.
+        let oldest = if edit.controller().is_some() { current } else { self.oldest_base };
+        if let Some(base) = edit.base.filter(|base| !(oldest..=current).contains(base)) {
             return conflict(format!("the change was made for revision {base}"));
         }
         for expect in &edit.expect {

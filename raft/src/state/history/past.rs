@@ -8,7 +8,7 @@ use std::{
 
 use model::{Code, Config, Kind, Name, Op, Revision, config::StoredObject, event::Event, usage::NodeProcess};
 
-use super::History;
+use super::{CHANGES_MAX, History};
 use crate::Error;
 
 /// The config of a node, with its history.
@@ -64,7 +64,7 @@ impl Past {
 
     /// Checks that the changes of this revision are known.
     fn check_change(&self, revision: Revision) -> Result<(), Error> {
-        if self.history.can_undo(revision) {
+        if self.history.has_diff(revision) {
             return Ok(());
         }
         self.check(revision)?;
@@ -74,7 +74,7 @@ impl Past {
             ),
             false => format!(
                 "revision {revision} has changed no object of a document. Changes of keys, certificates, secrets and \
-                 files can't be undone"
+                 files can't be undone, and of controllers only the last {CHANGES_MAX} revisions are known"
             ),
         }))
     }
@@ -90,6 +90,7 @@ impl Past {
     }
 
     /// Returns the config at an earlier revision, with the current keys, certificates and secrets.
+    /// The objects of controllers are newer if the history has dropped their revisions.
     ///
     /// # Errors
     /// The history does not have this revision.
@@ -121,13 +122,19 @@ impl Past {
         config
     }
 
-    /// Returns the objects that differ between two revisions.
+    /// Returns the objects that differ between two revisions, except those of controllers.
     ///
     /// # Errors
     /// The history does not have `from` or `to`.
     pub fn between(&self, from: Revision, to: Revision) -> Result<Vec<Difference>, Error> {
         self.check(from)?;
         self.check(to)?;
+        let mut differences = self.differences(from, to);
+        differences.retain(|one| !one.name.belongs_to_controller());
+        Ok(differences)
+    }
+
+    fn differences(&self, from: Revision, to: Revision) -> Vec<Difference> {
         let (mut befores, mut afters) = (self.versions_at(from), self.versions_at(to));
         let objects: BTreeSet<(Kind, Name)> = befores.keys().chain(afters.keys()).cloned().collect();
         let differences = objects.into_iter().map(|object| {
@@ -137,7 +144,7 @@ impl Past {
             Difference { kind: object.0, name: object.1, before, after }
         });
         let doc = |stored: &Option<StoredObject>| stored.as_ref().map(|stored| stored.doc.clone());
-        Ok(differences.filter(|one| doc(&one.before) != doc(&one.after)).collect())
+        differences.filter(|one| doc(&one.before) != doc(&one.after)).collect()
     }
 
     /// Returns the objects that this revision has changed.
@@ -146,25 +153,36 @@ impl Past {
     /// The history does not have these changes.
     pub fn changes_of(&self, revision: Revision) -> Result<Vec<Difference>, Error> {
         self.check_change(revision)?;
-        self.between(Revision(revision.0 - 1), revision)
+        Ok(self.differences(Revision(revision.0 - 1), revision))
     }
 
-    /// Returns the operations that restore the config of this revision.
+    /// Returns the operations that restore the config of this revision, except the objects of
+    /// controllers.
     ///
     /// # Errors
     /// The history does not have this revision.
     pub fn rollback(&self, revision: Revision) -> Result<Vec<Op>, Error> {
         self.check(revision)?;
-        Ok(self.restore(self.versions_at(revision)))
+        let mut versions = self.versions_at(revision);
+        versions.retain(|(_, name), _| !name.belongs_to_controller());
+        Ok(self.restore(versions))
     }
 
     /// Returns the operations that undo the changes of this revision.
     ///
     /// # Errors
     /// The history does not have these changes, they are already undone, or an object has a later
-    /// change that is not undone.
+    /// change that is not undone. The revision of a controller is refused.
     pub fn revert(&self, revision: Revision) -> Result<Vec<Op>, Error> {
         self.check_change(revision)?;
+        if let Some(event) = self.history.event_of(revision).filter(|event| event.is_by_controller()) {
+            let reason = format!(
+                "revision {revision} is by the controller {}, which owns its objects: undo the change in \
+                 Kubernetes",
+                event.author
+            );
+            return Err(Error::Refused { code: Code::Invalid, reason });
+        }
         let conflict = |reason: String| Error::Refused { code: Code::Conflict, reason };
         let first = (revision, Kind::ALL[0], Name::min());
         // The changes of each object from this revision on, with the version before each change.

@@ -39,11 +39,19 @@ impl Log {
 
     /// Makes a change, and returns the new revision.
     fn change(&mut self, ops: Vec<Op>) -> Revision {
+        self.change_by("ana", ops)
+    }
+
+    fn generate(&mut self, value: u64) -> Revision {
+        self.change_by("kubernetes:prod", vec![put(Kind::Upstream, "k8s.prod.a", value)])
+    }
+
+    fn change_by(&mut self, author: &str, ops: Vec<Op>) -> Revision {
         let before = self.config.clone();
         let outcome = self.config.apply(&Change { base: before.revision, ops: ops.clone() });
         if let Outcome::Applied(_) = outcome {
             let action = Action::of_cluster("PUT", String::new());
-            let applied = Applied { at_ms: 1, author: "ana", action: Some(&action) };
+            let applied = Applied { at_ms: 1, author, action: Some(&action) };
             self.history.add_change(&applied, &ops, (&before, &self.config), &mut self.touched);
         }
         self.config.revision
@@ -277,4 +285,56 @@ fn a_sink_has_a_position_in_the_audit_log_that_only_advances() {
     assert_eq!(loaded.delivered(), log.history.delivered());
     log.change(sink(false));
     assert!(log.history.delivered().is_empty());
+}
+
+#[test]
+fn a_busy_controller_pushes_out_only_its_own_revisions() {
+    let mut log = Log::default();
+    let first = log.change(vec![put(Kind::Upstream, "a", 1)]);
+    let issued = log.change(vec![put(Kind::Key, "k1", 1)]);
+    let second = log.change(vec![put(Kind::Upstream, "a", 2)]);
+    for value in 1..=EVENTS_MAX + 5 {
+        log.generate(value);
+    }
+    let past = log.past();
+    assert_eq!((past.history.since(), past.history.events().count()), (Revision(0), CHANGES_MAX + 3));
+    assert_eq!(past.history.old.len(), CHANGES_MAX + 2);
+    assert!(past.history.event_of(issued).is_some());
+    assert_eq!(past.rollback(first).unwrap(), [put(Kind::Upstream, "a", 1)]);
+    assert_eq!(past.revert(second).unwrap(), [put(Kind::Upstream, "a", 1)]);
+    assert_eq!(past.between(first, past.config.revision).unwrap().len(), 1);
+    assert_eq!(past.changes_of(second).unwrap().len(), 1);
+    let mut loaded = History::default();
+    for (key, payload) in records(&log.history) {
+        loaded.load(&key, &payload).unwrap();
+    }
+    assert_eq!(
+        (&loaded.by_controllers, &loaded.changes),
+        (&log.history.by_controllers, &log.history.changes)
+    );
+    assert_eq!((loaded.bytes(), loaded.oldest_base(past.config.revision)), (log.history.bytes(), second));
+}
+
+#[test]
+fn the_revision_of_a_controller_outlasts_other_changes_and_cannot_be_reverted() {
+    let mut log = Log::default();
+    let generated = log.generate(1);
+    for value in 1..=CHANGES_MAX as u64 + 5 {
+        log.change(vec![put(Kind::Upstream, "a", value)]);
+    }
+    assert_eq!(log.past().changes_of(generated).unwrap()[0].name, name("k8s.prod.a"));
+    assert_eq!(log.past().revert(generated).unwrap_err().code(), model::Code::Invalid);
+}
+
+#[test]
+fn only_the_revisions_of_controllers_keep_a_base_valid() {
+    let mut log = Log::default();
+    let base = log.change(vec![put(Kind::Upstream, "a", 1)]);
+    log.generate(1);
+    let generated = log.generate(2);
+    assert_eq!(log.history.oldest_base(generated), base);
+    let issued = log.change(vec![put(Kind::Key, "k1", 1)]);
+    assert_eq!(log.history.oldest_base(issued), issued);
+    let generated = log.generate(3);
+    assert_eq!(log.history.oldest_base(generated), issued);
 }

@@ -144,8 +144,13 @@ fn refusal_code<T>(result: Result<T, ForwardError>) -> Option<model::Code> {
 #[tokio::test(start_paused = true)]
 async fn changes_are_refused_behind_the_deletion_of_their_token() {
     let (group, leader, _) = form_pair().await;
-    let token =
-        AdminToken { digest: String::new(), role: Role::Admin, label: "thief".into(), expires_at_ms: None };
+    let token = AdminToken {
+        digest: String::new(),
+        role: Role::Admin,
+        upstream: None,
+        label: "thief".into(),
+        expires_at_ms: None,
+    };
     leader
         .cluster_change(ClusterChange::PutAdminToken { id: "t".into(), token }, "test", None, LONG)
         .await

@@ -68,6 +68,7 @@ impl Group {
             admin_token: AdminToken {
                 digest: String::new(),
                 role: Role::Admin,
+                upstream: None,
                 label: "first".into(),
                 expires_at_ms: None,
             },

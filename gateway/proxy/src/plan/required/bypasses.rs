@@ -52,7 +52,13 @@ pub(in crate::plan) fn warnings(plan: &Plan, is_new: &dyn Fn(Kind, &Name) -> boo
     let mut by_target = BTreeMap::<String, Vec<&Name>>::new();
     for (name, entry) in &config.upstreams {
         for target in &entry.spec.targets {
-            by_target.entry(canonical_address(&target.address)).or_default().push(name);
+            let key = match (&target.address, target.service_query()) {
+                (Some(address), _) => canonical_address(address),
+                (None, Some(query)) => query.to_string(),
+                // Hosts register themselves for one upstream.
+                (None, None) => format!("registered for {name}"),
+            };
+            by_target.entry(key).or_default().push(name);
         }
     }
     let shares = config.requirements.values().flat_map(|entry| entry.spec.listed_shares());

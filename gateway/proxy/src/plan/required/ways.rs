@@ -80,7 +80,8 @@ impl<'p> Way<'p> {
         let plain = spec.upstream.iter().chain(spec.canary.iter().map(|canary| &canary.upstream));
         let mut ways: Vec<Self> = plain.map(|upstream| way(upstream, rewrite, true)).collect();
         for split in &spec.upstreams {
-            let way = way(&split.upstream, split.request.path.as_ref().or(rewrite), true);
+            let Some(upstream) = &split.upstream else { continue };
+            let way = way(upstream, split.request.path.as_ref().or(rewrite), true);
             ways.push(Self { host: split.request.host.as_deref().or(way.host), ..way });
         }
         ways.extend(spec.mirror.iter().map(|mirror| way(&mirror.upstream, rewrite, false)));

@@ -5,7 +5,10 @@ use gateway_core::support::violations::Violations;
 use model::{Route, cluster::Role, credential, route::SplitUpstream};
 use policy::facts;
 
-use super::{CompiledRoute, weighted::Candidates};
+use super::{
+    CompiledRoute,
+    weighted::{Candidates, FIXED_RESPONSE},
+};
 
 /// Decides which entries of a route's `upstreams` may get a request. It ignores entries with the
 /// weight 0.
@@ -87,7 +90,8 @@ fn describe(split: &SplitUpstream, role: Role) -> String {
         Some(text) => format!("when `{}`", credential::hide_in_expression(text)),
         None => "otherwise".to_owned(),
     };
-    format!("{} (weight {}, {condition})", split.upstream, split.weight)
+    let upstream = split.upstream.as_ref().map_or(FIXED_RESPONSE, model::Name::as_str);
+    format!("{upstream} (weight {}, {condition})", split.weight)
 }
 
 #[cfg(test)]

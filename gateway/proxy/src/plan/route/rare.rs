@@ -20,7 +20,7 @@ use model::{
 };
 use policy::facts::{self, FactSet};
 
-use super::{PolicyKinds, canary::CompiledCanary, conditions::UpstreamConditions};
+use super::{CompiledResponse, PolicyKinds, canary::CompiledCanary, conditions::UpstreamConditions};
 use crate::plan::{new_path::NewPathTemplate, required::PartialRequirements};
 
 /// The variables for the headers of a response.
@@ -57,6 +57,8 @@ pub(super) struct RareParts {
     pub(super) version: u64,
     /// True if a policy needs the request as the client has sent it.
     pub(super) keeps_received_request: bool,
+    /// True if the spec has `kubernetes`.
+    pub(super) is_generated: bool,
     /// The requirements that hold for only some requests.
     pub(super) partial: Option<PartialRequirements>,
 }
@@ -85,6 +87,8 @@ pub(crate) struct SplitChanges {
     pub(crate) request: CompiledHeaders,
     pub(crate) response: CompiledHeaders,
     pub(crate) public_urls: Option<bool>,
+    /// The response, if the entry has no upstream.
+    pub(crate) respond: Option<CompiledResponse>,
 }
 
 impl RareParts {
@@ -247,9 +251,11 @@ impl NewTarget {
 }
 
 impl SplitChanges {
-    /// True if this upstream has changes of its own.
+    /// True if this upstream has changes of its own, or is a fixed response.
     fn is_needed_for(spec: &SplitUpstream) -> bool {
-        *spec.request != RequestChanges::default() || *spec.response != Default::default()
+        *spec.request != RequestChanges::default()
+            || *spec.response != Default::default()
+            || spec.respond.is_some()
     }
 
     fn compile(
@@ -263,6 +269,8 @@ impl SplitChanges {
             NewTarget::compile(&spec.request, is_raw, secrets, &format!("{location}.request"), violations);
         let [request, response] =
             compile_headers(&spec.request, &spec.response, secrets, location, violations);
-        Self { target, request, response, public_urls: spec.response.public_urls }
+        let respond =
+            spec.respond.as_ref().and_then(|fixed| CompiledResponse::compile(fixed, location, violations));
+        Self { target, request, response, public_urls: spec.response.public_urls, respond }
     }
 }

@@ -3,11 +3,14 @@
 use model::{Name, Route};
 use smallvec::SmallVec;
 
+/// Describes an entry that has `respond` instead of an upstream.
+pub(super) const FIXED_RESPONSE: &str = "a fixed response";
+
 /// Upstreams with weights.
 #[derive(Debug)]
 pub struct Weighted {
-    /// Each upstream with its cumulative weight.
-    choices: SmallVec<[(Name, u32); 1]>,
+    /// Each upstream with its cumulative weight. An entry with a fixed response has no upstream.
+    choices: SmallVec<[(Option<Name>, u32); 1]>,
 }
 
 /// The entries of a route's `upstreams` that may get a request, as one bit for each index. A route
@@ -35,17 +38,18 @@ impl Candidates {
 
 impl Weighted {
     pub(super) fn compile(spec: &Route) -> Self {
-        let alone = spec.upstream.iter().map(|name| (name, 1));
-        let several = spec.upstreams.iter().map(|choice| (&choice.upstream, u32::from(choice.weight)));
+        let alone = spec.upstream.iter().map(|name| (Some(name), 1));
+        let several =
+            spec.upstreams.iter().map(|choice| (choice.upstream.as_ref(), u32::from(choice.weight)));
         Self::new(alone.chain(several))
     }
 
     /// Creates the list from names and weights.
-    pub(crate) fn new<'n>(shares: impl Iterator<Item = (&'n Name, u32)>) -> Self {
+    pub(crate) fn new<'n>(shares: impl Iterator<Item = (Option<&'n Name>, u32)>) -> Self {
         let mut sum = 0u32;
         let choices = shares.map(|(name, weight)| {
             sum = sum.saturating_add(weight);
-            (name.clone(), sum)
+            (name.cloned(), sum)
         });
         Self { choices: choices.collect() }
     }
@@ -53,9 +57,10 @@ impl Weighted {
     /// Describes the destination.
     pub(crate) fn describe(&self) -> String {
         let mut words = Vec::with_capacity(self.choices.len());
-        for (name, weight) in self.shares(None) {
+        for (index, weight) in self.shares(None) {
+            let name = self.upstream(index).map_or(FIXED_RESPONSE, Name::as_str);
             words.push(if self.choices.len() == 1 {
-                name.to_string()
+                name.to_owned()
             } else {
                 format!("{name} (weight {weight})")
             });
@@ -65,62 +70,60 @@ impl Weighted {
 
     /// Returns all upstreams.
     pub(super) fn all(&self) -> impl Iterator<Item = &Name> {
-        self.choices.iter().map(|(name, _)| name)
+        self.choices.iter().filter_map(|(name, _)| name.as_ref())
     }
 
     pub(super) fn all_mut(&mut self) -> impl Iterator<Item = &mut Name> {
-        self.choices.iter_mut().map(|(name, _)| name)
+        self.choices.iter_mut().filter_map(|(name, _)| name.as_mut())
     }
 
-    /// Returns the index of a name that [`pick`](Self::pick) or [`upstreams`](Self::upstreams) has
-    /// returned.
-    pub(super) fn index_of(&self, picked: &Name) -> Option<usize> {
-        self.all().position(|name| std::ptr::eq(name, picked))
+    /// Returns the upstream of an entry, or `None` if the entry has a fixed response.
+    #[inline]
+    pub(crate) fn upstream(&self, index: usize) -> Option<&Name> {
+        self.choices.get(index)?.0.as_ref()
     }
 
     /// Returns the upstreams with a weight above 0.
     pub(crate) fn upstreams(&self) -> impl Iterator<Item = &Name> {
-        self.upstreams_among(None)
+        self.entries_among(None).filter_map(|index| self.upstream(index))
     }
 
-    /// Like [`upstreams`](Self::upstreams), but only the candidates if there are any.
-    pub(crate) fn upstreams_among(&self, candidates: Option<Candidates>) -> impl Iterator<Item = &Name> {
-        self.shares(candidates).filter(|(_, weight)| *weight > 0).map(|(name, _)| name)
+    /// Returns the indexes of the entries with a weight above 0, but only the candidates if there
+    /// are any.
+    pub(crate) fn entries_among(&self, candidates: Option<Candidates>) -> impl Iterator<Item = usize> {
+        self.shares(candidates).filter(|(_, weight)| *weight > 0).map(|(index, _)| index)
     }
 
-    /// Returns the candidates, or else all upstreams, with their weights.
-    fn shares(&self, candidates: Option<Candidates>) -> impl Iterator<Item = (&Name, u32)> {
+    /// Returns the indexes of the candidates, or else of all entries, with their weights.
+    fn shares(&self, candidates: Option<Candidates>) -> impl Iterator<Item = (usize, u32)> {
         let mut before = 0;
-        self.choices.iter().enumerate().filter_map(move |(index, (name, sum))| {
+        self.choices.iter().enumerate().filter_map(move |(index, (_, sum))| {
             let weight = *sum - std::mem::replace(&mut before, *sum);
-            candidates.is_none_or(|candidates| candidates.contains(index)).then_some((name, weight))
+            candidates.is_none_or(|candidates| candidates.contains(index)).then_some((index, weight))
         })
     }
 
     /// Selects an upstream. `turn` is a counter that increases by one for each request. Returns
-    /// `None` if all weights are 0.
+    /// `None` if all weights are 0, or if the selected entry has a fixed response.
     ///
     /// The counter is multiplied by the golden ratio, so that successive requests alternate evenly
     /// between the upstreams.
     pub fn pick(&self, turn: u64) -> Option<&Name> {
-        if let [(name, 1..)] = &*self.choices {
-            return Some(name);
-        }
-        let point = spread(turn, self.choices.last()?.1);
-        self.choices.iter().find(|(_, sum)| point < u64::from(*sum)).map(|(name, _)| name)
+        self.upstream(self.pick_among(None, turn)?)
     }
 
-    /// Like [`pick`](Self::pick), but selects one of the candidates if there are any.
+    /// Like [`pick`](Self::pick), but returns the index of the entry, and selects one of the
+    /// candidates if there are any.
     #[inline]
-    pub(crate) fn pick_among(&self, candidates: Option<Candidates>, turn: u64) -> Option<&Name> {
-        if candidates.is_none() {
-            return self.pick(turn);
+    pub(crate) fn pick_among(&self, candidates: Option<Candidates>, turn: u64) -> Option<usize> {
+        if let ([(_, 1..)], None) = (&*self.choices, candidates) {
+            return Some(0);
         }
         let point = spread(turn, self.shares(candidates).map(|(_, weight)| weight).sum());
         let mut sum = 0;
-        self.shares(candidates).find_map(|(name, weight)| {
+        self.shares(candidates).find_map(|(index, weight)| {
             sum += u64::from(weight);
-            (point < sum).then_some(name)
+            (point < sum).then_some(index)
         })
     }
 }

@@ -27,6 +27,7 @@ impl Router {
             for (candidate, of_path) in self.overlapping(host, &address.paths).iter() {
                 match candidate.matcher().coverage(address.method.as_ref(), head).min(*of_path) {
                     Coverage::None => {}
+                    _ if !candidate.route.is_attached(head) => {}
                     _ if !candidate.belongs_to(route) => return false,
                     Coverage::Part => {}
                     Coverage::All => return true,

@@ -66,7 +66,7 @@ impl Plan {
         let rank = |pattern: &str| {
             (!matches(pattern, host), pattern == "*", pattern.starts_with('*'), usize::MAX - pattern.len())
         };
-        all.sort_by_key(|(pattern, route)| (rank(pattern), route.created));
+        all.sort_by_key(|&(pattern, route)| (rank(pattern), route.rank()));
         let left_out = all.len().saturating_sub(CANDIDATES_MAX);
         all.truncate(CANDIDATES_MAX);
         let mut has_won = false;
@@ -76,6 +76,8 @@ impl Plan {
                     Some(host) => format!("host: want {pattern}, have {host}"),
                     None => format!("host: want {pattern}, have none"),
                 })
+            } else if !route.is_attached(host.unwrap_or_default()) {
+                Some("not attached to a Gateway's listener that owns the host".to_owned())
             } else if !has_won && winner.is_some_and(|winner| winner.name == route.name) {
                 has_won = true;
                 None

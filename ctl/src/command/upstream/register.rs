@@ -1,0 +1,204 @@
+//! `gwctl upstream register` and `deregister`. Both use only the operations that a registrar may call.
+
+use std::time::Duration;
+
+use clap::Args;
+use model::{
+    Name,
+    api::{CommonParameters, DeregisterResult, DeregisterTarget, NoBody, RegisterTarget, Registration},
+    duration,
+};
+use tokio::{
+    signal::unix::{Signal, SignalKind, signal},
+    time::{Instant, sleep, sleep_until, timeout},
+};
+
+use super::drain::POLL_INTERVAL;
+use crate::{
+    client::{Call, Client},
+    failure::{AUTH, Failure, NOT_FOUND, TIMEOUT, UNAVAILABLE},
+    global::Global,
+    output,
+    text::sanitize,
+};
+
+pub(super) const REGISTER_EXAMPLES: &str = "\
+Examples:
+  gwctl upstream register jobs 10.0.5.7:8080
+  gwctl upstream register jobs 10.0.5.7:8080 --ttl 10s";
+pub(super) const DEREGISTER_EXAMPLES: &str = "\
+Examples:
+  gwctl upstream deregister jobs 10.0.5.7:8080 --timeout 5m";
+
+/// The shortest time limit for a renewal.
+const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// The longest time limit for a request. After it, the next node is tried.
+const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(10);
+/// The longest backoff after a failed renewal.
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
+
+/// A target that registers itself.
+#[derive(Debug, Args)]
+pub(crate) struct Host {
+    /// Name of the upstream.
+    upstream: Name,
+    /// `IP:PORT` in one of the upstream's `registered` networks.
+    target: String,
+    /// Reason, which is kept in the audit log.
+    #[arg(short, long, value_name = "TEXT")]
+    message: Option<String>,
+}
+
+/// The arguments of `register`.
+#[derive(Debug, Args)]
+pub(crate) struct Register {
+    #[command(flatten)]
+    host: Host,
+    /// The lease expires after this time without a renewal, from 2s to 1h. gwctl renews after a
+    /// third of it.
+    #[arg(long, default_value = "30s", value_name = "DURATION", value_parser = duration::parse)]
+    ttl: Duration,
+}
+
+/// The signals that end `register`.
+struct Stop {
+    terminate: Signal,
+    interrupt: Signal,
+}
+
+impl Stop {
+    fn listen() -> Result<Self, Failure> {
+        let listen = |kind: SignalKind| {
+            signal(kind).map_err(|error| Failure::refused(format!("can't handle signals: {error}")))
+        };
+        Ok(Self { terminate: listen(SignalKind::terminate())?, interrupt: listen(SignalKind::interrupt())? })
+    }
+
+    async fn requested(&mut self) {
+        tokio::select! {
+            _ = self.terminate.recv() => {}
+            _ = self.interrupt.recv() => {}
+        }
+    }
+}
+
+impl Register {
+    /// Keeps the target registered until a signal arrives. A second signal ends the wait for requests.
+    pub(super) async fn run(self, global: &Global) -> Result<(), Failure> {
+        let mut stop = Stop::listen()?;
+        let limit = (self.ttl / 3).clamp(ATTEMPT_TIMEOUT_MIN, ATTEMPT_TIMEOUT_MAX);
+        let client = global.client()?.without_status().with_timeout(limit);
+        Box::pin(self.renew_until(&client, &mut stop)).await?;
+        let client = client.with_timeout(ATTEMPT_TIMEOUT_MAX);
+        tokio::select! {
+            result = Box::pin(self.host.wait_until_idle(global, &client, None)) => result,
+            () = stop.requested() => Err(Failure::unknown("interrupted while the target may still have requests")),
+        }
+    }
+
+    /// A signal does not cancel a renewal, which could otherwise overtake the deregistration.
+    async fn renew_until(&self, client: &Client, stop: &mut Stop) -> Result<(), Failure> {
+        let Host { upstream, target, .. } = &self.host;
+        let operation = RegisterTarget { name: upstream.clone(), address: target.clone() };
+        let call = Call::new(&operation, &Registration { ttl: Some(self.ttl) }, &self.host.common());
+        let (mut has_registered, mut is_failing) = (false, false);
+        loop {
+            let began = Instant::now();
+            let next = match client.send(call.clone()).await {
+                Ok(_) => {
+                    if is_failing || !has_registered {
+                        output::note(&sanitize(&format!("{target} is registered in upstream {upstream}")));
+                    }
+                    (has_registered, is_failing) = (true, false);
+                    began + self.ttl / 3
+                }
+                // A wrong change of the upstream may be undone, and must not end all its registrars.
+                Err(failure) if is_temporary(&failure) || (has_registered && failure.exit != AUTH) => {
+                    if !is_failing {
+                        output::note(&format!("{}\ntrying again", failure.to_string().trim_end()));
+                    }
+                    is_failing = true;
+                    client.addresses.rotate();
+                    began + (self.ttl / 10).clamp(POLL_INTERVAL, BACKOFF_MAX)
+                }
+                Err(failure) => return Err(failure),
+            };
+            tokio::select! {
+                biased;
+                () = stop.requested() => return Ok(()),
+                () = sleep_until(next) => {}
+            }
+        }
+    }
+}
+
+impl Host {
+    /// Ends the lease, and waits until the target is idle.
+    pub(super) async fn deregister(self, global: &Global) -> Result<(), Failure> {
+        let client = global.client()?.without_status();
+        let result = client.send(self.deregistration(false)).await?;
+        Box::pin(self.wait_until_idle(global, &client, Some(result))).await
+    }
+
+    /// Waits for at most `--timeout` until no node uses the target. Without the `result` of a
+    /// deregistration, it first deregisters the target.
+    async fn wait_until_idle(
+        &self,
+        global: &Global,
+        client: &Client,
+        mut result: Option<DeregisterResult>,
+    ) -> Result<(), Failure> {
+        let mut lines = result.as_ref().map(|result| result.pending.clone()).unwrap_or_default();
+        let polling = Box::pin(async {
+            while result.is_none() || !lines.is_empty() {
+                // A dry run does not end the lease of a host that has registered again.
+                lines = match client.send(self.deregistration(result.is_some())).await {
+                    Ok(answer) => {
+                        result.get_or_insert_with(|| answer.clone());
+                        answer.pending
+                    }
+                    Err(failure) if is_temporary(&failure) => {
+                        client.addresses.rotate();
+                        vec![failure.text]
+                    }
+                    // The upstream was deleted.
+                    Err(failure) if failure.exit == NOT_FOUND => break,
+                    Err(failure) => return Err(failure),
+                };
+                if !lines.is_empty() {
+                    sleep(POLL_INTERVAL).await;
+                }
+            }
+            Ok(())
+        });
+        let waited = timeout(global.timeout, polling).await;
+        waited.unwrap_or_else(|_| Err(self.timed_out(global.timeout, result.is_some(), lines)))?;
+        let result = DeregisterResult { pending: Vec::new(), ..result.unwrap_or_default() };
+        let state = if result.was_registered { "is deregistered" } else { "was not registered" };
+        let target = sanitize(&self.target);
+        output::print(global.output, &result, |_| format!("{target} {state}, and has no open requests\n"))
+    }
+
+    fn timed_out(&self, limit: Duration, is_deregistered: bool, lines: Vec<String>) -> Failure {
+        let Self { upstream, target, .. } = self;
+        let state = if is_deregistered { "is deregistered, but not idle" } else { "may still be registered" };
+        let text = format!("{target} {state} after {}", duration::format(limit));
+        let hint = format!("to wait longer: gwctl upstream deregister {upstream} {target} --timeout 10m");
+        Failure { lines, ..Failure::unknown(text).hint(hint) }
+    }
+
+    fn deregistration(&self, is_dry_run: bool) -> Call<DeregisterResult> {
+        let (name, address) = (self.upstream.clone(), self.target.clone());
+        let operation = DeregisterTarget { name, address, dry_run: is_dry_run.then_some(true) };
+        Call::new(&operation, &NoBody, &self.common())
+    }
+
+    fn common(&self) -> CommonParameters {
+        CommonParameters { message: self.message.clone(), ..CommonParameters::default() }
+    }
+}
+
+/// True if the node is down or has no quorum.
+fn is_temporary(failure: &Failure) -> bool {
+    matches!(failure.exit, UNAVAILABLE | TIMEOUT)
+}

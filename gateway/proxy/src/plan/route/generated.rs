@@ -1,0 +1,130 @@
+//! The routes that a controller has generated from the Kubernetes Gateway API.
+
+use std::sync::Arc;
+
+use gateway_core::message::matcher::Head;
+use model::{Entry, Name, Objects, Route, Violation, controller::KubernetesOrigin, route::Respond};
+
+use super::{CompiledRoute, PolicyKinds};
+
+impl CompiledRoute {
+    /// Returns the rule in Kubernetes from which the route was generated.
+    #[inline]
+    pub(crate) fn kubernetes(&self) -> Option<&KubernetesOrigin> {
+        // The spec is rarely in the CPU cache, so other routes must not read it.
+        if self.rare.as_ref()?.is_generated { self.spec.kubernetes.as_deref() } else { None }
+    }
+
+    /// False if the request belongs to a listener of a Gateway to which the route is not attached.
+    #[inline]
+    pub(crate) fn is_attached(&self, head: &Head<'_>) -> bool {
+        self.kubernetes().is_none_or(|origin| origin.is_attached(head.arrival.listener, head.host))
+    }
+}
+
+/// Compiles a route that answers the requests of a generated route with 500. It replaces a route that
+/// does not fit a requirement, so that an object in Kubernetes can neither block nor avoid one.
+pub(in crate::plan) fn compile_closed(
+    name: &Name,
+    entry: &Entry<Route>,
+    kinds: &PolicyKinds<'_>,
+) -> Result<CompiledRoute, Vec<Violation>> {
+    let spec = Arc::new(Route {
+        hosts: entry.spec.hosts.clone(),
+        matches: entry.spec.matches.clone(),
+        raw_path: entry.spec.raw_path,
+        kubernetes: entry.spec.kubernetes.clone(),
+        respond: Some(Box::new(Respond { status: 500, ..Respond::default() })),
+        ..Route::default()
+    });
+    let closed = Entry { created: entry.created, changed: entry.changed, doc: entry.doc.clone(), spec };
+    CompiledRoute::compile(name, &closed, &Objects::default(), kinds)
+}
+
+#[cfg(test)]
+mod tests {
+    use gateway_core::message::matcher::Arrival;
+    use http::{HeaderMap, Method};
+    use model::{Change, Config, Kind, Op, document::canonical, route::Listener};
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::plan::Plan;
+
+    fn put(kind: Kind, name: &str, spec: &Value) -> Op {
+        Op::Put { kind, name: Name::new(name).unwrap(), doc: canonical(spec) }
+    }
+
+    fn apply(config: &mut Config, ops: Vec<Op>) -> Plan {
+        config.apply(&Change { base: config.revision, ops });
+        Plan::empty().install(config).unwrap()
+    }
+
+    /// Returns a route that is attached to a listener for all hosts.
+    fn generated(created_s: u64) -> Value {
+        let listeners = json!([{"listener": "proxy", "attached": true}]);
+        let origin = json!({"kind": "HTTPRoute", "name": "a/b", "created_s": created_s, "rule": 0, "listeners": listeners});
+        json!({"respond": {"status": 200}, "kubernetes": origin})
+    }
+
+    fn route_for<'p>(plan: &'p Plan, listener: Listener, host: &str) -> Option<&'p CompiledRoute> {
+        let (headers, arrival) = (HeaderMap::new(), Arrival { listener, ..Arrival::PLAIN });
+        let head = Head { method: &Method::GET, host, path: "/", query: None, headers: &headers, arrival };
+        plan.route(&head).map(|matched| &**matched.route)
+    }
+
+    #[test]
+    fn a_route_from_gwctl_wins_and_then_the_age_in_kubernetes() {
+        let mut config = Config::default();
+        let mut redirect = generated(9);
+        redirect["respond"] = Value::Null;
+        redirect["redirect"] = json!({"scheme": "https"});
+        let own = json!({"respond": {"status": 200}});
+        for (name, spec) in [("k8s.p.a", redirect), ("k8s.p.b", generated(5)), ("own", own)] {
+            let plan = apply(&mut config, vec![put(Kind::Route, name, &spec)]);
+            assert_eq!(route_for(&plan, Listener::Proxy, "h").unwrap().name.as_str(), name);
+        }
+    }
+
+    #[test]
+    fn the_most_specific_listener_owns_a_request() {
+        let mut route = generated(1);
+        route["kubernetes"]["listeners"] = json!([
+            {"listener": "proxy", "attached": true},
+            {"listener": "proxy", "hostname": "*.example"},
+            {"listener": "proxy", "hostname": "*.a.example", "attached": true},
+            {"listener": "proxy", "hostname": "x.a.example"},
+            {"listener": "proxy-tls", "hostname": "a.example", "attached": true},
+        ]);
+        let plan = apply(&mut Config::default(), vec![put(Kind::Route, "k8s.p.a", &route)]);
+        for (listener, host, is_routed) in [
+            (Listener::Proxy, "example", true),
+            (Listener::Proxy, "a.example", false),
+            (Listener::Proxy, "y.a.example", true),
+            (Listener::Proxy, "x.a.example", false),
+            (Listener::ProxyTls, "a.example", true),
+            (Listener::ProxyTls, "example", false),
+        ] {
+            assert_eq!(route_for(&plan, listener, host).is_some(), is_routed, "{listener:?} {host}");
+        }
+    }
+
+    #[test]
+    fn a_route_that_does_not_fit_a_new_requirement_is_closed_and_blocks_nothing() {
+        let cors = json!({"type": "cors", "origins": ["https://a.example"]});
+        let mut route = generated(1);
+        route["policies"] = json!(["k8s.p.cors"]);
+        let mut config = Config::default();
+        let ops = vec![put(Kind::Policy, "k8s.p.cors", &cors), put(Kind::Route, "k8s.p.a", &route)];
+        let before = apply(&mut config, ops);
+        let ops = vec![
+            put(Kind::Policy, "cors", &cors),
+            put(Kind::Requirement, "all", &json!({"policies": ["cors"]})),
+        ];
+        let change = Change { base: config.revision, ops: ops.clone() };
+        assert_eq!(crate::check(&policies::standard(), &config, &change), []);
+        let after = apply(&mut config, ops.clone());
+        assert!(before.warnings(&config, &ops).iter().any(|text| text.contains("will answer 500")));
+        assert_eq!(route_for(&after, Listener::Proxy, "h").unwrap().action.describe(), "respond with 500");
+    }
+}

@@ -1,0 +1,173 @@
+//! Tests of targets from registries and leases.
+
+use std::time::Duration;
+
+use model::{
+    lease::Lease,
+    registry::{
+        Instance,
+        Readiness::{self, NotReady, Ready, Terminating},
+        ServiceQuery,
+    },
+};
+use serde_json::{Value, json};
+
+use super::*;
+use crate::{health::view::targets_health, sources::SourceAnswers};
+
+/// An upstream `u` that is compiled again like by the installer.
+struct Fixture {
+    context: CompileContext,
+    upstream: Arc<CompiledUpstream>,
+}
+
+fn name() -> Name {
+    Name::new("u").unwrap()
+}
+
+fn service() -> ServiceQuery {
+    let registry = Name::new("prod").unwrap();
+    ServiceQuery { registry, service: "shop/orders".into(), port: None, tags: Vec::new() }
+}
+
+fn instance(host: u8, readiness: Readiness) -> Instance {
+    Instance { address: ([10, 0, 0, host], 80).into(), readiness, zone: None, weight: 1 }
+}
+
+impl Fixture {
+    fn new(target: &Value) -> Self {
+        let context = CompileContext::new(Sources::new().0, Some("a".into()));
+        let spec = Arc::new(serde_json::from_value(json!({"targets": [target]})).unwrap());
+        let upstream = CompiledUpstream::compile(&name(), &spec, None, &context, |_| None).unwrap();
+        Self { context, upstream: upstream.into() }
+    }
+
+    fn with_hold(hold: &str) -> Self {
+        Self::new(&json!({"registry": "prod", "service": "shop/orders", "hold": hold}))
+    }
+
+    fn compile(&mut self) {
+        let old = &*self.upstream;
+        let new = CompiledUpstream::compile(&old.name, &old.spec, Some(old), &self.context, |_| None);
+        self.upstream = new.unwrap().into();
+    }
+
+    /// Returns the last byte of each address that gets requests.
+    fn refresh(&mut self) -> Vec<u8> {
+        if self.context.sources.take_outdated().contains(&name()) {
+            self.compile();
+        }
+        let hosts = self.upstream.endpoints.all().iter().map(|one| one.address.ip().to_string());
+        hosts.map(|ip| ip.rsplit('.').next().unwrap().parse().unwrap()).collect()
+    }
+
+    fn publish(&mut self, instances: &[(u8, Readiness)]) -> Vec<u8> {
+        let instances = instances.iter().map(|(host, readiness)| instance(*host, *readiness));
+        self.context.sources.publish(&service(), instances.collect());
+        self.refresh()
+    }
+
+    fn rows(&self) -> Vec<String> {
+        let items = targets_health(std::iter::once(&self.upstream), None).items;
+        items.iter().map(|item| format!("{} {} {}", item.source, item.target, item.state)).collect()
+    }
+}
+
+#[test]
+fn terminating_instances_are_the_last_resort() {
+    let mut fixture = Fixture::with_hold("2m");
+    assert_eq!(fixture.publish(&[(3, NotReady), (2, Terminating), (1, NotReady), (1, Ready)]), [1]);
+    let expected = [
+        "kubernetes prod:shop/orders/10.0.0.2:80 terminating",
+        "kubernetes prod:shop/orders/10.0.0.3:80 not_ready",
+        "kubernetes prod:shop/orders/10.0.0.1:80 in_use",
+    ];
+    assert_eq!(fixture.rows(), expected);
+    fixture.context.drains.insert(name(), "10.0.0.1:80".into());
+    fixture.compile();
+    assert_eq!(fixture.refresh(), [2]);
+    assert!(fixture.publish(&[(3, NotReady)]).is_empty());
+}
+
+#[test]
+fn requests_wait_for_the_first_answer_and_a_failure_keeps_the_last_one() {
+    let mut fixture = Fixture::with_hold("2m");
+    assert!(fixture.upstream.is_resolving);
+    assert_eq!(fixture.context.sources.services(), [(service(), false)]);
+    fixture.context.sources.report_failure(&service());
+    assert!(fixture.refresh().is_empty() && !fixture.upstream.is_resolving);
+    assert_eq!(fixture.rows(), ["kubernetes prod:shop/orders unresolved"]);
+    fixture.publish(&[(1, Ready)]);
+    fixture.context.sources.report_failure(&service());
+    assert_eq!(fixture.refresh(), [1]);
+    assert_eq!(fixture.context.sources.services(), [(service(), true)]);
+}
+
+#[test]
+fn an_empty_answer_holds_the_ready_targets_until_a_connection_fails() {
+    let mut fixture = Fixture::with_hold("2m");
+    fixture.publish(&[(1, Ready), (2, Ready), (3, Terminating)]);
+    assert_eq!(fixture.upstream.targets_changed_ms, 0, "the first answer is no change");
+    fixture.upstream.drop_if_held(&fixture.upstream.endpoints.all()[0]);
+    assert_eq!(fixture.publish(&[]), [1, 2]);
+    assert!(fixture.context.sources.next_outdated_in().is_some());
+    fixture.upstream.drop_if_held(&fixture.upstream.endpoints.all()[0]);
+    assert_eq!(fixture.publish(&[]), [2]);
+    assert_eq!(fixture.upstream.held_targets(), ["prod:shop/orders/10.0.0.2:80"]);
+    assert!(fixture.upstream.targets_changed_ms > 0);
+    assert_eq!(fixture.publish(&[(1, Ready)]), [1]);
+    assert!(fixture.upstream.held_targets().is_empty());
+}
+
+#[test]
+fn nothing_is_held_without_a_hold() {
+    let mut fixture = Fixture::with_hold("0s");
+    fixture.publish(&[(1, Ready)]);
+    assert!(fixture.publish(&[]).is_empty() && fixture.rows().is_empty());
+}
+
+#[test]
+fn a_stored_hold_ends_at_its_original_time() {
+    let mut before = Fixture::with_hold("2m");
+    before.publish(&[(1, Ready)]);
+    before.publish(&[]);
+    let mut stored = serde_json::to_value(before.context.sources.take_unstored()).unwrap();
+    assert!(before.context.sources.take_unstored().is_empty());
+    for (age_ms, expected) in [(0, vec![1]), (120_000, Vec::new())] {
+        stored[0][1]["vanished_ms"] = json!(clock::unix_ms() - age_ms);
+        let mut after = Fixture::with_hold("2m");
+        after.context.sources.adopt(&serde_json::from_value::<SourceAnswers>(stored.clone()).unwrap());
+        assert_eq!(after.refresh(), expected);
+        assert_eq!(after.publish(&[]), expected);
+    }
+}
+
+#[test]
+fn instances_have_their_zone_and_weight() {
+    let mut fixture = Fixture::new(&json!({"registry": "prod", "service": "shop/orders", "weight": 2}));
+    let near = Instance { zone: Some("a".into()), weight: 3, ..instance(2, Ready) };
+    fixture.context.sources.publish(&service(), vec![instance(1, Ready), near]);
+    assert_eq!(fixture.refresh(), [2, 1]);
+    let items = targets_health(std::iter::once(&fixture.upstream), Some("10.0.0.2:80")).items;
+    assert_eq!((items[0].zone.as_deref(), items[0].weight), (Some("a"), 6));
+}
+
+#[test]
+fn only_leases_in_the_networks_are_targets() {
+    let mut fixture = Fixture::new(&json!({"registered": ["10.0.0.0/24"]}));
+    for (address, is_held) in [("10.0.0.1:80", false), ("10.0.0.2:80", true), ("10.0.1.3:80", false)] {
+        let lease = Lease { ttl: Duration::from_secs(30), is_held };
+        fixture.context.leases.insert(name(), address.parse().unwrap(), lease);
+    }
+    fixture.compile();
+    assert_eq!(fixture.refresh(), [1, 2]);
+    assert_eq!(fixture.upstream.held_targets(), ["registered/10.0.0.2:80"]);
+    // A request can still begin with the old version while the new one is installed.
+    let old = fixture.upstream.clone();
+    fixture.context.leases = Leases::default();
+    fixture.compile();
+    let request = old.endpoints.all()[0].state.open_requests.begin();
+    assert_eq!(fixture.rows(), ["registered registered/10.0.0.1:80 drained"]);
+    drop(request);
+    assert!(fixture.rows().is_empty());
+}

@@ -1,0 +1,51 @@
+//! Held targets: addresses that stay in use for a while, although their source has lost all of its
+//! targets at once.
+
+use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
+
+use parking_lot::Mutex;
+
+use super::{CompileContext, CompiledUpstream};
+use crate::{endpoint::Endpoint, sources::Sources};
+
+/// The state of an upstream that holds targets.
+#[derive(Debug)]
+pub(crate) struct Hold {
+    sources: Arc<Sources>,
+    /// The held addresses to which a connection has failed.
+    dropped: Mutex<BTreeSet<SocketAddr>>,
+}
+
+impl Hold {
+    /// Removes the held endpoints from `all` that `old` has dropped. Returns `None` if no endpoint is held.
+    pub(super) fn apply(
+        all: &mut Vec<Endpoint>,
+        old: Option<&CompiledUpstream>,
+        context: &CompileContext,
+    ) -> Option<Box<Self>> {
+        let held: BTreeSet<_> = all.iter().filter(|one| one.is_held()).map(|one| one.address).collect();
+        if held.is_empty() {
+            return None;
+        }
+        let old = old.and_then(|old| old.hold.as_ref());
+        let dropped = old.map(|old| &*old.dropped.lock() & &held).unwrap_or_default();
+        all.retain(|one| !(one.is_held() && dropped.contains(&one.address)));
+        Some(Box::new(Self { sources: context.sources.clone(), dropped: Mutex::new(dropped) }))
+    }
+}
+
+impl CompiledUpstream {
+    /// Drops an endpoint after a failed connection if it is held, because its address may be given away.
+    pub(crate) fn drop_if_held(&self, endpoint: &Endpoint) {
+        let Some(hold) = self.hold.as_ref().filter(|_| endpoint.is_held()) else { return };
+        if hold.dropped.lock().insert(endpoint.address) {
+            tracing::info!(upstream = %self.name, target = %endpoint.label, "dropped a held target, because a connection has failed");
+            hold.sources.mark_outdated([self.name.clone()]);
+        }
+    }
+
+    /// Returns the labels of the held endpoints that get requests.
+    pub fn held_targets(&self) -> Vec<String> {
+        self.endpoints.all().iter().filter(|one| one.is_held()).map(|one| one.label.to_string()).collect()
+    }
+}

@@ -1,0 +1,61 @@
+//! Finds the upstreams that must be compiled again, without a look at the other upstreams.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use base::clock;
+use model::Name;
+
+use super::{Source, Sources, WatchedSource};
+
+/// The use of a source by one version of an upstream. While it exists, a change of the source marks the
+/// upstream as outdated.
+#[derive(Debug)]
+pub(crate) struct Subscription {
+    pub(crate) entry: Arc<WatchedSource>,
+    upstream: Name,
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        let mut users = self.entry.users.lock();
+        if let Some(count) = users.remove(&self.upstream).filter(|count| *count > 1) {
+            users.insert(self.upstream.clone(), count - 1);
+        }
+    }
+}
+
+impl Sources {
+    /// Subscribes an upstream to a source. Read the answer afterwards, so that no change is lost.
+    pub(crate) fn subscribe(&self, source: Source, upstream: &Name) -> Subscription {
+        let entry = self.watch(source);
+        *entry.users.lock().entry(upstream.clone()).or_default() += 1;
+        Subscription { entry, upstream: upstream.clone() }
+    }
+
+    /// Marks these upstreams as outdated, and notifies the receivers of [`Self::changes`].
+    pub(crate) fn mark_outdated(&self, upstreams: impl IntoIterator<Item = Name>) {
+        self.outdated.lock().extend(upstreams.into_iter().map(|upstream| (0, upstream)));
+        self.changed.send_replace(());
+    }
+
+    /// Marks an upstream as outdated from a later time on, in milliseconds since the Unix epoch.
+    pub(crate) fn mark_outdated_at(&self, at_ms: u64, upstream: &Name) {
+        self.outdated.lock().insert((at_ms, upstream.clone()));
+    }
+
+    /// Returns the time until the next upstream is outdated, or `None` if none is marked.
+    pub fn next_outdated_in(&self) -> Option<Duration> {
+        let at_ms = self.outdated.lock().first()?.0;
+        Some(Duration::from_millis(at_ms.saturating_sub(clock::unix_ms())))
+    }
+
+    /// Returns the upstreams that have become outdated since the last call.
+    pub fn take_outdated(&self) -> BTreeSet<Name> {
+        let (mut outdated, now_ms) = (self.outdated.lock(), clock::unix_ms());
+        let mut upstreams = BTreeSet::new();
+        while outdated.first().is_some_and(|(at_ms, _)| *at_ms <= now_ms) {
+            upstreams.extend(outdated.pop_first().map(|(_, upstream)| upstream));
+        }
+        upstreams
+    }
+}

@@ -1,0 +1,119 @@
+use serde_json::{Value, json};
+
+use crate::{
+    Change, Config, Kind, Name, Op, Violation, document::canonical, policy::TestCatalog,
+    registry::kubeconfig::tests::GOOD,
+};
+
+fn put(kind: Kind, name: &str, value: &Value) -> Op {
+    Op::Put { kind, name: Name::new(name).unwrap(), doc: canonical(value) }
+}
+
+fn upstream(name: &str, targets: &Value) -> Op {
+    put(Kind::Upstream, name, &json!({"targets": targets}))
+}
+
+/// Checks `op` in a config with two registries and the objects of `existing`.
+fn check(existing: &[Op], op: Op) -> Vec<Violation> {
+    let east = json!({"type": "kubernetes", "kubeconfig": "east", "namespaces": ["shop"]});
+    let dc1 = json!({"type": "consul", "address": "http://127.0.0.1:8500", "token": "consul"});
+    let config = Config::default().with_ops(&[
+        put(Kind::Secret, "east", &json!({"value": GOOD})),
+        put(Kind::Secret, "consul", &json!({"value": "hush"})),
+        put(Kind::Registry, "east", &east),
+        put(Kind::Registry, "dc1", &dc1),
+    ]);
+    let config = config.with_ops(existing);
+    crate::check::check(&config, &Change { base: config.revision, ops: vec![op] }, &TestCatalog)
+}
+
+/// Returns the paths of the violations without `prefix`, separated by spaces.
+fn paths(violations: &[Violation], prefix: &str) -> String {
+    let paths: Vec<&str> = violations.iter().map(|one| one.path.strip_prefix(prefix).unwrap()).collect();
+    paths.join(" ")
+}
+
+#[test]
+fn the_fields_of_a_registry_must_fit_its_type() {
+    let controller = |settings: Value| json!({"type": "kubernetes", "gateway_api": settings});
+    for (registry, expected) in [
+        (json!({"type": "kubernetes", "kubeconfig": "east"}), ""),
+        (json!({"type": "kubernetes", "address": "http://a", "token": "consul"}), "address token"),
+        (json!({"type": "kubernetes", "namespaces": ["a", "a", "a.b"]}), "namespaces[1] namespaces[2]"),
+        (json!({"type": "kubernetes", "kubeconfig": "missing"}), "kubeconfig"),
+        (json!({"type": "kubernetes", "kubeconfig": "consul"}), "kubeconfig"),
+        (json!({"type": "consul", "address": "https://[::1]:8501/", "datacenter": "dc1"}), ""),
+        (json!({"type": "consul", "namespaces": ["a"]}), "namespaces address"),
+        (json!({"type": "consul", "address": "127.0.0.1:8500"}), "address"),
+        (json!({"type": "consul", "address": "http://a:hush@b"}), "address"),
+        (json!({"type": "consul", "address": "http://a", "ca": "a", "token": "east"}), "ca token"),
+        (controller(json!({"service": "gateway/phalanx", "uses": {"policies": ["missing"]}})), ""),
+        (controller(json!({"service": "a/b", "addresses": ["::1"]})), "gateway_api.service"),
+        (controller(json!({"addresses": ["a:80"]})), "gateway_api.addresses[0]"),
+        (controller(json!({"controller": "phalanx"})), "gateway_api.controller"),
+        (controller(json!({"ports": {"proxy": 443}})), "gateway_api.ports"),
+    ] {
+        let violations = check(&[], put(Kind::Registry, "x", &registry));
+        assert_eq!(paths(&violations, "registries.x."), expected, "{registry}");
+        assert!(!format!("{violations:?}").contains("hush"), "{violations:?}");
+    }
+    let violations = check(&[], put(Kind::Registry, "a.b", &controller(json!({}))));
+    assert_eq!(paths(&violations, "registries."), "a.b.gateway_api");
+}
+
+#[test]
+fn the_fields_of_a_target_must_fit_its_source() {
+    let orders = json!({"registry": "east", "service": "shop/orders", "port": "http"});
+    let billing = json!({"registry": "dc1", "service": "billing", "tags": ["v2"], "hold": "0s"});
+    for (targets, expected) in [
+        (json!([orders, billing, {"registered": ["10.0.5.0/24"], "hold": "1h"}, {"address": "a:1"}]), ""),
+        (json!([{}, {"address": "a:1", "registered": ["::1"]}]), "[0] [1]"),
+        (json!([{"address": "a:1", "hold": "1m", "port": "http"}]), "[0].hold [0].port"),
+        (json!([{"registry": "west", "service": "shop/orders"}]), "[0].registry"),
+        (json!([{"registry": "east"}]), "[0].service"),
+        (json!([{"registry": "east", "service": "orders", "tags": ["a"]}]), "[0].service [0].tags"),
+        (json!([{"registry": "east", "service": "bank/orders"}]), "[0].service"),
+        (json!([{"registry": "east", "service": "shop/orders", "port": "8080"}]), "[0].port"),
+        (json!([{"registry": "dc1", "service": "a/b", "port": "http"}]), "[0].service [0].port"),
+        (json!([orders, orders]), "[1].service"),
+        (json!([{"registered": ["a"]}, {"registered": ["::1"]}]), "[0].registered[0] [1].registered"),
+    ] {
+        assert_eq!(paths(&check(&[], upstream("x", &targets)), "upstreams.x.targets"), expected, "{targets}");
+    }
+}
+
+#[test]
+fn a_later_change_of_a_secret_is_checked() {
+    let value = GOOD.replace("token: hush", "exec: {command: hush}");
+    let violations = check(&[], put(Kind::Secret, "east", &json!({"value": value})));
+    assert_eq!(paths(&violations, ""), "registries.east.kubeconfig");
+}
+
+#[test]
+fn only_upstreams_from_gwctl_keep_a_namespace_in_a_registry() {
+    let targets = json!([{"registry": "east", "service": "shop/orders"}]);
+    let existing = [upstream("orders", &targets), upstream("k8s.east.shop.orders", &targets)];
+    let narrowed = put(Kind::Registry, "east", &json!({"type": "kubernetes", "namespaces": ["bank"]}));
+    assert_eq!(paths(&check(&existing, narrowed), ""), "upstreams.orders.targets[0].service");
+}
+
+#[test]
+fn a_controller_may_name_a_port_whose_name_is_a_number() {
+    let targets = json!([{"registry": "east", "service": "shop/orders", "port": "8080"}]);
+    assert_eq!(check(&[], upstream("k8s.east.shop.orders", &targets)), []);
+}
+
+#[test]
+fn registries_and_their_secrets_can_not_be_deleted_while_in_use() {
+    let delete = |kind| Op::Delete { kind, name: Name::new("east").unwrap() };
+    let targets = json!([{"registry": "east", "service": "shop/orders"}]);
+    for (users, kind, advice) in [
+        (&["orders"][..], Kind::Registry, "upstreams.orders.targets[0].registry"),
+        (&["k8s.east.a", "k8s.east.b"][..], Kind::Registry, "--remove gateway_api"),
+        (&[][..], Kind::Secret, "registries.east.kubeconfig"),
+    ] {
+        let existing: Vec<Op> = users.iter().map(|name| upstream(name, &targets)).collect();
+        let violations = check(&existing, delete(kind));
+        assert!(violations.len() == 1 && violations[0].message.contains(advice), "{violations:?}");
+    }
+}

@@ -1,0 +1,113 @@
+//! Validates the entries of an upstream's `targets`, also against their registries.
+
+use std::collections::BTreeSet;
+
+use base::cidr::Cidr;
+
+use super::{Violations, registry, text};
+use crate::{Change, Config, Kind, Name, Registry, registry::RegistryKind, upstream::Target};
+
+/// Checks the rules that don't depend on a registry.
+pub(super) fn check(targets: &[Target], violations: &mut Violations) {
+    let mut seen = BTreeSet::new();
+    for (at, target) in targets.iter().enumerate() {
+        let prefix = format!("targets[{at}].");
+        let source = match (&target.address, &target.registry, target.registered.is_empty()) {
+            (Some(address), None, true) => {
+                violations.report(format_args!("{prefix}address"), text::check_address(address));
+                let message = "is only for a target with registry or registered: remove it";
+                violations.refuse_fields(&prefix, &[("hold", target.hold.is_some())], message);
+                "address"
+            }
+            (None, Some(_), true) if target.service.is_some() => "service",
+            (None, Some(_), true) => {
+                let message = "is missing: write NAMESPACE/NAME for Kubernetes, or the name in Consul";
+                violations.add(format_args!("{prefix}service"), message);
+                continue;
+            }
+            (None, None, false) => {
+                for (at, network) in target.registered.iter().enumerate() {
+                    let parsed = network.parse::<Cidr>().map_err(|error| error.to_string());
+                    violations.report(format_args!("{prefix}registered[{at}]"), parsed);
+                }
+                "registered"
+            }
+            _ => {
+                let message = "needs exactly one of address, registry and registered";
+                violations.add(format_args!("targets[{at}]"), message);
+                continue;
+            }
+        };
+        if target.registry.is_none() {
+            let fields = [
+                ("service", target.service.is_some()),
+                ("port", target.port.is_some()),
+                ("tags", !target.tags.is_empty()),
+            ];
+            violations.refuse_fields(&prefix, &fields, "is only for a target with registry: remove it");
+        }
+        if !seen.insert((source, target.label())) {
+            let message = match source {
+                "registered" => "occurs twice: write all networks in one target".to_owned(),
+                _ => format!("{:?} occurs twice", target.label()),
+            };
+            violations.add(format_args!("{prefix}{source}"), message);
+        }
+    }
+}
+
+/// Checks targets against their registries, if the change writes the upstream or the registry.
+pub(super) fn check_services(after: &Config, change: &Change, violations: &mut Violations) {
+    let mut names: BTreeSet<&Name> = change.put_names(Kind::Upstream).collect();
+    if change.put_names(Kind::Registry).next().is_some() {
+        // A controller removes its upstreams that no longer fit, but only after this change.
+        names.extend(after.upstreams.keys().filter(|name| !name.belongs_to_controller()));
+    }
+    for name in names {
+        let Some(entry) = after.upstreams.get(name) else { continue };
+        for (at, target) in entry.spec.targets.iter().enumerate() {
+            if let Some(registry) = target.registry.as_ref().and_then(|name| after.registries.get(name)) {
+                violations.set_object(Kind::Upstream, name);
+                check_service(name, &format!("targets[{at}]."), target, &registry.spec, violations);
+            }
+        }
+    }
+}
+
+fn check_service(
+    upstream: &Name,
+    prefix: &str,
+    target: &Target,
+    spec: &Registry,
+    violations: &mut Violations,
+) {
+    let (Some(name), Some(service)) = (&target.registry, &target.service) else { return };
+    let location = format!("{prefix}service");
+    match spec.kind {
+        RegistryKind::Kubernetes => {
+            violations.report(location, registry::check_kubernetes_service(name, spec, service));
+            let message = format!("is only for Consul, but the registry {name} has the type kubernetes");
+            violations.refuse_fields(prefix, &[("tags", !target.tags.is_empty())], &message);
+            let Some(port) = &target.port else { return };
+            // A port may have the name "8080". A controller has read that name from the Service,
+            // but a person probably means the number.
+            let is_number = port.bytes().all(|byte| byte.is_ascii_digit());
+            if !registry::is_label(port) || (is_number && !upstream.belongs_to_controller()) {
+                let advice =
+                    "write the name of the Service's port, as http, or leave it out if there is only one";
+                violations
+                    .add(format_args!("{prefix}port"), format!("{port:?} is not a port name: {advice}"));
+            }
+        }
+        RegistryKind::Consul => {
+            // The name becomes a segment of a URL's path.
+            let is_plain = service.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'/');
+            if !is_plain || service.starts_with('.') {
+                violations
+                    .add(location, format!("{service:?} is not a service in Consul: write one as billing"));
+            }
+            let message = format!("is only for Kubernetes, but the registry {name} has the type consul");
+            violations.refuse_fields(prefix, &[("port", target.port.is_some())], &message);
+        }
+    }
+}

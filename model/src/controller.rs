@@ -1,0 +1,81 @@
+//! The objects that a controller generates from the Kubernetes Gateway API (ADR 0149).
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{Name, defaults::is_default, route::Listener};
+
+/// The beginning of the names that belong to controllers.
+pub const NAME_PREFIX: &str = "k8s.";
+/// The beginning of the authors of the controllers' revisions. The name of the registry follows.
+pub const AUTHOR_PREFIX: &str = "kubernetes:";
+
+impl Name {
+    /// True if only a controller may write an object with this name.
+    pub fn belongs_to_controller(&self) -> bool {
+        self.as_str().starts_with(NAME_PREFIX)
+    }
+
+    /// Returns the name of the registry whose controller owns an object with this name.
+    pub fn controller(&self) -> Option<&str> {
+        self.as_str().strip_prefix(NAME_PREFIX)?.split('.').next()
+    }
+}
+
+/// The rule in Kubernetes from which a route was generated.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct KubernetesOrigin {
+    /// `HTTPRoute`, `GRPCRoute` or `TLSRoute`.
+    #[schemars(extend("x-text" = "plain"))]
+    pub kind: String,
+    /// The object, as `NAMESPACE/NAME`.
+    #[schemars(extend("x-text" = "plain"))]
+    pub name: String,
+    /// Its `creationTimestamp`, in seconds since the Unix epoch.
+    pub created_s: u64,
+    /// The number of the rule, from 0.
+    pub rule: u16,
+    /// The listeners of Gateways that can own a host of the route. The most specific one owns a
+    /// request, and the route takes the request only if it is attached there.
+    pub listeners: Vec<GatewayListener>,
+}
+
+/// A listener of a Gateway.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct GatewayListener {
+    /// The listener of the nodes at which its requests arrive.
+    pub listener: Listener,
+    /// An exact name or a wildcard. By default, all hosts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-text" = "plain"))]
+    pub hostname: Option<String>,
+    /// True if the route is attached to this listener.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub attached: bool,
+}
+
+impl KubernetesOrigin {
+    /// Returns the rank among equally specific routes. The lowest wins (Gateway API, HTTPRouteRule).
+    pub fn rank(&self) -> (u64, &str, u16) {
+        (self.created_s, &self.name, self.rule)
+    }
+
+    /// True if the route is attached to the most specific of the listeners for this host (Gateway
+    /// API, "listener isolation"). `host` is in lower case, and has no port.
+    pub fn is_attached(&self, listener: Listener, host: &str) -> bool {
+        let listeners = self.listeners.iter().filter(|one| one.listener == listener);
+        let owner = listeners.filter_map(|one| Some((one.specificity(host)?, one.attached))).max();
+        owner.is_some_and(|(_, is_attached)| is_attached)
+    }
+}
+
+impl GatewayListener {
+    /// Returns a number that is higher for a more specific hostname, or `None` if it does not match.
+    fn specificity(&self, host: &str) -> Option<usize> {
+        let Some(hostname) = &self.hostname else { return Some(0) };
+        match hostname.strip_prefix('*') {
+            Some(suffix) => (host.len() > suffix.len() && host.ends_with(suffix)).then_some(suffix.len()),
+            None => (hostname == host).then_some(usize::MAX),
+        }
+    }
+}

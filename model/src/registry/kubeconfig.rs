@@ -1,0 +1,103 @@
+//! Validates a kubeconfig. Operators write it, so it must not make a node run a program or read a
+//! file.
+
+use serde_json::Value;
+
+use crate::document;
+
+/// The fields of clusters and users that are refused, each with the reason and the remedy.
+const REFUSED_FIELDS: [(&str, &str); 7] = [
+    ("exec", "nodes run no programs: use the token of a service account"),
+    ("auth-provider", "nodes have no login plugins: use the token of a service account"),
+    ("tokenFile", "nodes read no files for it: write the token into `token`"),
+    ("certificate-authority", EMBED_FILES),
+    ("client-certificate", EMBED_FILES),
+    ("client-key", EMBED_FILES),
+    ("proxy-url", "nodes don't take a proxy from it: remove the field"),
+];
+const EMBED_FILES: &str =
+    "nodes read no files for it: embed them with `kubectl config view --minify --flatten`";
+
+/// Accepts a kubeconfig that has all its credentials inline, and whose current context leads to a
+/// server. The error never quotes the text, which is a secret.
+pub fn check(text: &str) -> Result<(), String> {
+    // The parser's message can quote the text.
+    let config = document::parse(text).ok().filter(Value::is_object);
+    let config = config.ok_or("the kubeconfig is not a valid YAML or JSON map: store the whole file")?;
+    for (field, reason) in REFUSED_FIELDS {
+        if has_field(&config["clusters"], field) || has_field(&config["users"], field) {
+            return Err(format!("the kubeconfig has `{field}`, but {reason}"));
+        }
+    }
+    let context = find(&config, "context", &config["current-context"])
+        .ok_or("the kubeconfig has no current context: choose one with `kubectl config use-context`")?;
+    let server = find(&config, "cluster", &context["cluster"]).and_then(|cluster| cluster["server"].as_str());
+    let server = server.and_then(|server| server.parse::<http::Uri>().ok());
+    if !server.is_some_and(|server| matches!(server.scheme_str(), Some("http" | "https"))) {
+        return Err("the current context of the kubeconfig needs a cluster with a URL in `server`".to_owned());
+    }
+    let has_user = context["user"].as_str().is_some_and(|user| !user.is_empty());
+    if has_user && find(&config, "user", &context["user"]).is_none() {
+        return Err("the user of the kubeconfig's current context is missing: add it to `users`".to_owned());
+    }
+    Ok(())
+}
+
+/// True if the field has a value at any depth, so that a YAML merge key can't hide it.
+fn has_field(value: &Value, field: &str) -> bool {
+    match value {
+        Value::Object(fields) => {
+            fields.iter().any(|(name, inner)| (name == field && !inner.is_null()) || has_field(inner, field))
+        }
+        Value::Array(items) => items.iter().any(|item| has_field(item, field)),
+        _ => false,
+    }
+}
+
+/// Returns the `context`, `cluster` or `user` with this name.
+fn find<'c>(config: &'c Value, kind: &str, name: &Value) -> Option<&'c Value> {
+    let entries = config[format!("{kind}s")].as_array()?;
+    let entry = entries.iter().find(|entry| name.is_string() && entry["name"] == *name)?;
+    entry.get(kind).filter(|fields| fields.is_object())
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    pub(crate) const GOOD: &str = "
+current-context: a
+contexts: [{name: a, context: {cluster: b, user: c}}]
+clusters: [{name: b, cluster: {server: 'https://hush:6443', certificate-authority-data: hush}}]
+users: [{name: c, user: {token: hush}}]
+";
+
+    #[test]
+    fn a_kubeconfig_with_inline_credentials_is_accepted() {
+        assert_eq!(check(GOOD), Ok(()));
+        assert_eq!(check(&GOOD.replace(", user: c", "")), Ok(()));
+    }
+
+    #[test]
+    fn programs_files_and_gaps_are_refused_without_quoting_the_secret() {
+        for (old, new, cause) in [
+            ("token: hush", "exec: {command: hush}", "`exec`"),
+            ("token: hush", "auth-provider: {name: hush}", "`auth-provider`"),
+            ("token: hush", "tokenFile: /hush", "`tokenFile`"),
+            ("token: hush", "client-key: /hush", "`client-key`"),
+            ("token: hush", "client-certificate: /hush", "`client-certificate`"),
+            ("users: [", "users: [{name: unused, user: {exec: {}}}, ", "`exec`"),
+            ("certificate-authority-data", "certificate-authority", "`certificate-authority`"),
+            ("certificate-authority-data", "proxy-url", "`proxy-url`"),
+            ("current-context: a", "current-context: hush", "no current context"),
+            ("cluster: b", "cluster: hush", "`server`"),
+            ("https://", "", "`server`"),
+            ("user: c", "user: hush", "`users`"),
+            ("token: hush", "hush: 1, hush: 2", "not a valid"),
+            (GOOD, "hush", "not a valid"),
+        ] {
+            let error = check(&GOOD.replace(old, new)).unwrap_err();
+            assert!(error.contains(cause) && !error.contains("hush"), "{new}: {error}");
+        }
+    }
+}

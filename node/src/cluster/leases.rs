@@ -1,0 +1,90 @@
+//! The leader's part of leases: it takes renewals, and expires the leases of registered targets
+//! (docs/adr/0148).
+
+mod timers;
+
+use std::{net::SocketAddr, time::Duration};
+
+use model::{Name, cluster::ClusterChange, event::Action, lease::Lease};
+use serde::{Deserialize, Serialize};
+use tokio::{
+    sync::Mutex,
+    time::{Instant, sleep},
+};
+
+use self::timers::{Expiry, Timers};
+use super::{member::Member, questions::Question};
+
+/// How often a node checks the leases, while there are any.
+const INTERVAL: Duration = Duration::from_millis(250);
+/// The author in the audit log.
+const AUTHOR: &str = "expiry";
+/// Time limit for confirming the quorum.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time limit for committing a change.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Tells the leader that a host is alive. The answer is false if the lease is missing, is held or
+/// has another `ttl`. The asking node must then propose it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RenewLease {
+    pub(crate) upstream: Name,
+    pub(crate) address: SocketAddr,
+    pub(crate) ttl: Duration,
+}
+
+impl Question for RenewLease {
+    const NAME: &'static str = "renew_lease";
+    type Answer = bool;
+}
+
+/// The renewals that this node has got as the leader. The lock is held until an expiry is applied,
+/// so that no renewal succeeds for a lease that is about to end.
+#[derive(Default)]
+pub(crate) struct Renewals(Mutex<Timers>);
+
+impl Renewals {
+    /// Answers a [`RenewLease`].
+    pub(crate) async fn renew(&self, member: &Member, renewal: &RenewLease) -> bool {
+        let RenewLease { upstream, address, ttl } = renewal;
+        self.0.lock().await.renew(upstream, *address, Instant::now());
+        let lease = member.consensus.cluster().borrow().leases.find(upstream, *address);
+        lease == Some(Lease { ttl: *ttl, is_held: false })
+    }
+
+    /// Expires leases while this node is the leader. Without leases, it needs no timer.
+    pub(crate) async fn expire(&self, member: &Member) {
+        let mut cluster = member.consensus.cluster();
+        while cluster.wait_for(|cluster| cluster.leases.upstreams().next().is_some()).await.is_ok() {
+            let mut timers = self.0.lock().await;
+            if let Err(error) = Box::pin(expire_due(member, &mut timers)).await {
+                tracing::debug!(%error, "leases can't expire now");
+                // The hosts could not renew either.
+                *timers = Timers::default();
+            }
+            drop(timers);
+            sleep(INTERVAL).await;
+        }
+    }
+}
+
+async fn expire_due(member: &Member, timers: &mut Timers) -> Result<(), raft::Error> {
+    let config = member.consensus.config().borrow().clone();
+    // An upstream that this version can't read would look as if it was deleted.
+    let term = member.leading_term().filter(|_| config.unreadable.is_empty());
+    let hold = |upstream: &Name, address: SocketAddr| {
+        Some(config.upstreams.get(upstream)?.spec.admitting_target(address)?.hold_or_default())
+    };
+    let due = timers.find_due(term, &config.leases, hold, Instant::now());
+    for ((upstream, expiry), addresses) in due {
+        // An entry that is appended without a quorum could be committed when the hosts are back.
+        member.consensus.read_barrier(QUORUM_TIMEOUT).await?;
+        let (request, message) = (format!("DELETE /v1/upstreams/{upstream}/targets"), expiry.describe());
+        let action = Action::of_cluster(&request, message.to_owned());
+        let (count, is_held) = (addresses.len(), expiry == Expiry::Held);
+        let change = ClusterChange::ExpireLeases { upstream: upstream.clone(), addresses, is_held };
+        member.consensus.act(change, AUTHOR, Some(action), None, COMMIT_TIMEOUT).await?;
+        tracing::info!(target: "audit", author = AUTHOR, %upstream, count, reason = message, "leases have expired");
+    }
+    Ok(())
+}

@@ -1,0 +1,23 @@
+//! Reports the upstreams that hold targets which their source has lost.
+
+use gateway::Gateway;
+use model::api::{FoundProblem, ProblemKind};
+
+use super::{CheckContext, list_names};
+
+/// The maximum number of upstreams that are reported.
+const UPSTREAMS_MAX: usize = 50;
+
+pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let Ok(plan) = visit.node.with_gateway(Gateway::plan) else { return Vec::new() };
+    let found = plan.config().upstreams.keys().filter_map(|name| {
+        let held = Some(plan.upstream(name)?.held_targets()).filter(|held| !held.is_empty())?;
+        let what = format!("upstream {name} has lost its targets at once, and holds {}", list_names(&held));
+        let clients = "not affected while the held targets work and `hold` lasts";
+        let next = format!(
+            "check the registry, or the hosts that register themselves: gwctl targets --upstream {name}"
+        );
+        Some(FoundProblem::new(ProblemKind::TargetsHeld, name, what, clients, next))
+    });
+    found.take(UPSTREAMS_MAX).collect()
+}

@@ -1,0 +1,81 @@
+//! Hosts that register themselves as targets.
+
+use std::net::SocketAddr;
+
+use phalanx_tests::{Cluster, Origin, gwctl::Gwctl, http, origin::HELD, until};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+/// True if the node at this index lists the target.
+fn has_target(cluster: &Cluster, index: usize, target: SocketAddr) -> bool {
+    let path = format!("/v1/health/targets?target={target}");
+    cluster.admin(index).must("GET", &path, &Value::Null)["items"][0]["source"] == "registered"
+}
+
+/// Creates a registrar for `jobs`, and returns the options with which gwctl uses it.
+fn registrar(cluster: &Cluster, dir: &TempDir) -> String {
+    let request = json!({"role": "registrar", "upstream": "jobs", "label": "hosts"});
+    let made = cluster.admin(0).must("POST", "/v1/tokens", &request);
+    let ca = dir.path().join("ca.pem");
+    std::fs::write(&ca, cluster.formed["ca_certificate"].as_str().unwrap()).unwrap();
+    let (address, token) = (cluster.nodes[0].admin_tls, made["token"].as_str().unwrap());
+    format!("--address {address} --ca {} --token {token}", ca.display())
+}
+
+#[test]
+fn a_registrar_adds_and_removes_targets_of_its_upstream_and_can_do_nothing_else() {
+    let (mut cluster, origin, dir) = (Cluster::form(3), Origin::start(), TempDir::new().unwrap());
+    let (gwctl, address) = (Gwctl::new(dir.path()), origin.address);
+    let upstream = json!({"targets": [{"registered": ["127.0.0.0/8"]}], "timeout": {"response": "5m"}});
+    let document = json!({
+        "version": 1, "upstreams": {"jobs": upstream, "other": upstream}, "routes": {"all": {"upstream": "jobs"}},
+    });
+    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+    cluster.admin(0).must("PUT", "/v1/cluster/freeze", &json!({"reason": "test"}));
+    let host = registrar(&cluster, &dir);
+    gwctl.fails(&format!("{host} route list"), 7, "registrar");
+    gwctl.fails(&format!("{host} upstream register other {address}"), 7, "registrar");
+    gwctl.fails(&format!("{host} upstream register jobs 192.0.2.1:80"), 1, "registered");
+    gwctl.fails(&format!("{host} upstream register jobs localhost:80"), 1, "IP address");
+
+    let register = format!("{host} upstream register jobs {address} --ttl 6s --timeout 5m");
+    let mut running = gwctl.command(&register).spawn().unwrap();
+    let proxy = cluster.nodes[2].proxy;
+    until("the target gets requests", || (http::get(proxy, "/", &[]).unwrap().status == 200).then_some(()));
+    let request = std::thread::spawn(move || http::get(proxy, HELD, &[]).unwrap().status);
+    until("the request has arrived", || (origin.held() == 1).then_some(()));
+    kill_process(Pid::from_child(&running), Signal::TERM).unwrap();
+    until("no target is left", || (http::get(proxy, "/", &[]).unwrap().status == 503).then_some(()));
+    gwctl.fails(&format!("{host} upstream deregister jobs {address} --timeout 3s"), 6, "not idle");
+    assert!(running.try_wait().unwrap().is_none());
+    origin.release();
+    assert_eq!(request.join().unwrap(), 200);
+    assert!(running.wait().unwrap().success());
+
+    // A lease expires while another host renews, and the other one survives a restart and a backup.
+    let silent = SocketAddr::from(([127, 0, 0, 1], 1));
+    let put = |target: SocketAddr, ttl: &str| {
+        cluster.admin(1).must("PUT", &format!("/v1/upstreams/jobs/targets/{target}"), &json!({"ttl": ttl}));
+    };
+    put(silent, "4s");
+    until("the silent host is listed", || has_target(&cluster, 1, silent).then_some(()));
+    until("its lease has expired", || {
+        put(address, "1h");
+        (!has_target(&cluster, 1, silent)).then_some(())
+    });
+    cluster.nodes[2].kill();
+    cluster.nodes[2].start();
+    let proxy = cluster.nodes[2].proxy;
+    until("the node has the target", || (http::get(proxy, "/", &[]).ok()?.status == 200).then_some(()));
+    cluster.leader();
+    let backup = dir.path().join("backup");
+    gwctl.must(&format!(
+        "--socket {} cluster backup {}",
+        cluster.admin(0).socket().display(),
+        backup.display()
+    ));
+    let restored = Cluster::restored(&backup);
+    until("the restored node leads", || restored.admin(0).is_ready().then_some(()));
+    assert!(has_target(&restored, 0, address) && !has_target(&restored, 0, silent));
+}
