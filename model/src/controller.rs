@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Name, defaults::is_default, route::Listener};
+use crate::{Name, defaults::is_default, listener::Listener};
 
 /// The beginning of the names that belong to controllers.
 pub const NAME_PREFIX: &str = "k8s.";

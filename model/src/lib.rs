@@ -34,6 +34,7 @@ mod inline_schema;
 pub mod key;
 mod kind;
 pub mod lease;
+mod listener;
 pub mod named_secret;
 mod object_schema;
 pub mod objects;

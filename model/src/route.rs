@@ -20,15 +20,13 @@ use crate::{
     text_or_secret,
 };
 
+pub use crate::listener::{Listener, PROXY_TLS};
 pub use canary::Canary;
 pub use changes::{
     HeaderChanges, MirrorChanges, PathRewrite, QueryChanges, RequestChanges, ResponseChanges,
     ResponseHeaderChanges,
 };
 pub use redirect::Redirect;
-
-/// The name of the `proxy_tls` listener in TCP routes. The `tcp` listeners have their own names.
-pub const PROXY_TLS: &str = "proxy-tls";
 
 pub(crate) const HOSTS_MAX: usize = 64;
 pub(crate) const MATCHES_MAX: usize = 64;
@@ -228,26 +226,6 @@ impl Scheme {
         match self {
             Self::Http => "http",
             Self::Https => "https",
-        }
-    }
-}
-
-/// A listener for HTTP, named after its setting.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum Listener {
-    /// `proxy`: HTTP without TLS.
-    Proxy,
-    /// `proxy-tls`: HTTP over TLS.
-    ProxyTls,
-}
-
-impl Listener {
-    /// Returns the name of the listener for a match.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Proxy => "proxy",
-            Self::ProxyTls => PROXY_TLS,
         }
     }
 }

@@ -267,10 +267,11 @@ fn finish(running: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
 
 fn start_log(filter: &str, is_json: bool) -> anyhow::Result<()> {
     stderr::start().context("start the thread that writes the log")?;
-    // h2 logs a warning for each unexpected frame, so any client could fill the log. The setting
-    // `log` can override this.
-    let filter = tracing_subscriber::EnvFilter::try_new(format!("h2=off,{filter}"))
-        .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("info"));
+    // h2 logs a warning for each unexpected frame, so any client could fill the log. kube logs
+    // unreadable responses, which can have private keys. The setting `log` can override this.
+    let filter =
+        tracing_subscriber::EnvFilter::try_new(format!("h2=off,kube_client=off,kube_runtime=off,{filter}"))
+            .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("info"));
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(std::io::stderr().is_terminal())

@@ -19,6 +19,7 @@ mod members;
 mod names;
 mod outages;
 mod providers;
+mod registries;
 mod revisions;
 mod routes;
 mod settings;
@@ -90,7 +91,7 @@ impl CheckContext<'_> {
 }
 
 /// All checks of a single node.
-const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 19] = [
+const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 20] = [
     members::check,
     members::check_voters,
     members::check_crash,
@@ -103,6 +104,7 @@ const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 19] = [
     held::check,
     targets::check,
     providers::check,
+    registries::check,
     canaries::check,
     sinks::check,
     certificates::check,

@@ -11,6 +11,7 @@
 //! | `rollout` | which config the data plane serves; guards and canaries |
 //! | `floating_ips` | takes and hands over floating IPs, with the announcer |
 //! | `notify` | notifications to webhooks |
+//! | `registries` | runs the clients of Kubernetes and Consul, and the controller |
 //! | `doctor` | the checks of `gwctl doctor` |
 //! | `blame` | whether a revision can be the cause of harm |
 //! | `node` | the state of a running node, as the admin API and the doctor see it |
@@ -41,6 +42,7 @@ mod identity;
 mod node;
 mod notify;
 mod os;
+mod registries;
 mod rollout;
 mod run;
 mod settings;

@@ -103,6 +103,7 @@ pub(crate) struct Node {
     pub(crate) renewals: Renewals,
     pub(crate) traffic: Arc<Traffic>,
     pub(crate) backups: BackupStatus,
+    pub(crate) registry_failures: discovery::Failures,
     pub(crate) served: Mutex<Served>,
     pub(crate) floating: Arc<FloatingIps>,
     /// `None` once the node drains.

@@ -68,6 +68,7 @@ problems! {
     TargetsOut "Targets of an upstream are ejected or unhealthy, or their requests fail.";
     TargetsHeld "An upstream keeps targets that have all vanished at once from their source.";
     ProviderDown "An identity provider can't be reached, or refuses the gateway.";
+    RegistryDown "A registry can't be reached, hangs, refuses the node, or sends unreadable answers.";
     ErrorsUp "Errors, 4xx, redirects or slow responses have replaced the successful responses of routes.";
     CanaryFailed "The canary of a route was worse than its upstream, or was aborted.";
     CanaryWaits "A step of a canary has lasted three times as long as planned.";

@@ -39,6 +39,7 @@ const TITLES = {
   TargetsOut: (name) => `Upstream ${name} has unavailable targets`,
   TargetsHeld: (name) => `Upstream ${name} holds targets that have vanished`,
   ProviderDown: (issuer) => `Identity provider ${issuer} fails`,
+  RegistryDown: (name) => `Registry ${name} fails`,
   ErrorsUp: (_, { impact, routes = [] }) =>
     `More ${SYMPTOMS[impact?.symptom ?? "errors"]} on ${
       routes.length === 1 ? `route ${routes[0]}` : plural(routes.length, "route")

@@ -37,6 +37,7 @@ use crate::{
     },
     notify::{self, Notifier},
     os::{data_dir, descriptors::Descriptors},
+    registries,
     rollout::{self, Rollouts},
     settings::Settings,
     tasks::{self, acme, purges},
@@ -144,6 +145,7 @@ pub(super) async fn start(
             refusals,
             logins: Logins::default(),
             renewals: Default::default(),
+            registry_failures: discovery::Failures::default(),
             traffic,
             backups,
             served: Mutex::new(served),
@@ -218,6 +220,7 @@ pub(super) async fn start(
 
     tasks.spawn(restarted(node, sources::keep_stored));
     tasks.spawn(restarted(node, logins::watch_providers));
+    tasks.spawn(restarted(node, registries::follow));
     tasks.spawn(restarted(node, move |node| notify::keep_stored(notifier.clone(), node)));
     tasks.spawn(purges::follow(purge_listeners, known_purges, purge));
     policy_tasks.into_iter().for_each(|task| tasks.spawn(task));

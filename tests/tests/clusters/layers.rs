@@ -86,6 +86,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("resolver", &[]),
     ("raft", &["base", "cluster-proto", "journal", "model", "panics", "resolver"]),
     ("announcer", &["base", "floating"]),
+    ("discovery", &["base", "gateway-core", "model", "panics", "resolver", "upstream"]),
     ("ctl", &["backup-keys", "base", "config-files", "import", "model", "resolver", "waf", "yaml"]),
     (
         "node",
@@ -95,6 +96,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "base",
             "cluster-proto",
             "config-files",
+            "discovery",
             "floating",
             "gateway",
             "journal",
@@ -162,12 +164,13 @@ const LAYERS: &[(&str, &[&str])] = &[
 ];
 
 /// Libraries that only some crates may use.
-const OWNED: [(&str, &[&str]); 9] = [
+const OWNED: [(&str, &[&str]); 10] = [
     ("openraft", &["raft"]),
     ("openraft-rt-tokio", &["raft"]),
     ("sled", &["raft"]),
     ("bincode", &["raft"]),
     ("chitchat", &["fuzz", "node"]),
+    ("kube", &["discovery"]),
     ("hickory-resolver", &["resolver"]),
     ("tonic", &["cluster-proto", "node", "raft"]),
     ("prost", &["cluster-proto", "fuzz", "journal", "policies-ext-proc", "raft", "traffic"]),
@@ -177,6 +180,7 @@ const OWNED: [(&str, &[&str]); 9] = [
         &[
             "announcer",
             "ctl",
+            "discovery",
             "fuzz",
             "gateway",
             "gateway-core",

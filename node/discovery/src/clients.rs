@@ -1,0 +1,124 @@
+//! Runs one client for each registry of the config.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::{Arc, Weak},
+};
+
+use futures::{
+    StreamExt,
+    future::{AbortHandle, BoxFuture, abortable},
+    stream::FuturesUnordered,
+};
+use gateway_core::outside::Connector;
+use model::{
+    Config, Name,
+    registry::{Registry, RegistryKind},
+};
+use tokio::sync::watch;
+use upstream::sources::Sources;
+
+use crate::{
+    consul::{self, Agent},
+    context::Context,
+    failures::Failures,
+    slices,
+    thread::on_own_thread,
+};
+
+/// Everything that the clients of a node need.
+#[derive(Clone)]
+pub struct Clients {
+    /// The newest config. It is also known without a quorum.
+    pub config: watch::Receiver<Arc<Config>>,
+    /// Names the services to follow, and takes their instances.
+    pub sources: Arc<Sources>,
+    /// The way to the registries.
+    pub connector: Connector,
+    /// Takes the failures of the registries.
+    pub failures: Failures,
+}
+
+/// The parts of the config that a client depends on.
+#[derive(PartialEq)]
+struct Settings {
+    registry: Registry,
+    /// The kubeconfig or the token.
+    secret: Option<String>,
+}
+
+impl Settings {
+    fn read(config: &Config, name: &Name) -> Option<Self> {
+        let registry = Registry { gateway_api: None, ..Registry::clone(&config.registries.get(name)?.spec) };
+        let secret = registry.kubeconfig.as_ref().or(registry.token.as_ref());
+        let secret = secret.and_then(|name| config.secrets.get(name)).map(|entry| entry.spec.value.0.clone());
+        Some(Self { registry, secret })
+    }
+}
+
+impl Clients {
+    /// Runs until it is dropped. A change of a registry or of its secret restarts its client; the
+    /// last targets stay meanwhile. Each client has a thread, so without a registry there is none.
+    pub async fn run(mut self) {
+        let mut started = BTreeMap::<Name, (Settings, AbortHandle)>::new();
+        let (mut running, mut agents) = (FuturesUnordered::new(), HashMap::new());
+        loop {
+            let config = self.config.borrow_and_update().clone();
+            started.retain(|name, (settings, client)| {
+                let is_current = Settings::read(&config, name).as_ref() == Some(&*settings);
+                if !is_current {
+                    client.abort();
+                }
+                is_current
+            });
+            for name in config.registries.keys() {
+                if !started.contains_key(name)
+                    && let Some(settings) = Settings::read(&config, name)
+                {
+                    let (client, handle) = abortable(self.start(name, &settings, &config, &mut agents));
+                    running.push(client);
+                    started.insert(name.clone(), (settings, handle));
+                }
+            }
+            drop(config);
+            tokio::select! {
+                changed = self.config.changed() => if changed.is_err() { return },
+                Some(_) = running.next() => {}
+            }
+        }
+    }
+
+    /// Returns the task of a client. Registries with the same address share an entry of `agents`.
+    fn start(
+        &self,
+        name: &Name,
+        settings: &Settings,
+        config: &Config,
+        agents: &mut HashMap<String, Weak<Agent>>,
+    ) -> impl Future<Output = ()> + Send + use<> {
+        let context = Context {
+            name: name.clone(),
+            registry: settings.registry.clone(),
+            sources: self.sources.clone(),
+            connector: self.connector.clone(),
+            failures: self.failures.clone(),
+        };
+        let client: BoxFuture<'static, ()> = match context.registry.kind {
+            RegistryKind::Kubernetes => {
+                // The client keeps this for long, so it must not keep all routes alive.
+                let mut secrets = Config::default();
+                secrets.secrets = config.secrets.clone();
+                Box::pin(slices::follow(context, secrets))
+            }
+            RegistryKind::Consul => {
+                let url = context.registry.address.as_deref().unwrap_or_default().trim_end_matches('/');
+                agents.retain(|_, agent| agent.strong_count() > 0);
+                let agent = agents.get(url).and_then(Weak::upgrade);
+                let agent = agent.unwrap_or_else(|| Arc::new(Agent::new(url, self.connector.clone())));
+                agents.insert(url.to_owned(), Arc::downgrade(&agent));
+                Box::pin(consul::follow(context, agent, settings.secret.clone()))
+            }
+        };
+        on_own_thread(client)
+    }
+}

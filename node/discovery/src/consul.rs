@@ -1,0 +1,113 @@
+//! Follows the services of a Consul registry with blocking queries. Targets that differ only in
+//! their tags share one query.
+
+mod agent;
+mod health;
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use base::backoff::Backoff;
+use futures::{
+    StreamExt,
+    stream::{self, AbortHandle, Abortable, BoxStream, SelectAll},
+};
+use model::registry::ServiceQuery;
+use tokio::time::{Instant, sleep, timeout_at};
+
+pub(crate) use self::agent::Agent;
+use self::{
+    agent::{Access, Subscription},
+    health::TaggedInstance,
+};
+use crate::{context::Context, failures::Reporter};
+
+const BACKOFF: Backoff = Backoff { base: Duration::from_millis(250), max: Duration::from_secs(5) };
+/// How often the queries for services that are no longer used are ended.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(2);
+
+type Answer = Result<Vec<TaggedInstance>, String>;
+/// The answers for one service, each with its name.
+type Answers = BoxStream<'static, (String, Answer)>;
+
+/// A service that upstreams use.
+struct Service {
+    queries: Vec<(ServiceQuery, bool)>,
+    /// `None` before the first response.
+    answer: Option<Answer>,
+    reporter: Reporter,
+    polling: AbortHandle,
+}
+
+impl Drop for Service {
+    fn drop(&mut self) {
+        self.polling.abort();
+    }
+}
+
+impl Service {
+    fn publish(&self, context: &Context) {
+        for (query, _) in &self.queries {
+            match &self.answer {
+                Some(Ok(instances)) => context.sources.publish(query, health::select(instances, &query.tags)),
+                Some(Err(_)) => context.sources.report_failure(query),
+                None => {}
+            }
+        }
+    }
+}
+
+/// Publishes the instances of the registry's services. Never returns.
+pub(crate) async fn follow(context: Context, agent: Arc<Agent>, token: Option<String>) {
+    let (datacenter, ca) = (context.registry.datacenter.clone(), context.registry.ca.clone());
+    let access = Arc::new(Access { token, datacenter, ca });
+    let mut services = HashMap::<String, Service>::new();
+    let mut answers = SelectAll::<Abortable<Answers>>::new();
+    let (mut new_services, mut cleanup) = (context.sources.new_services(), Instant::now());
+    loop {
+        tokio::select! {
+            _ = timeout_at(cleanup, new_services.changed()) => {}
+            Some((name, answer)) = answers.next() => {
+                record(&context, &mut services, name, answer);
+                continue;
+            }
+        }
+        cleanup = Instant::now() + CLEANUP_INTERVAL;
+        let used = context.queries();
+        services.retain(|name, _| used.contains_key(name));
+        for (name, queries) in used {
+            let service = services.entry(name.clone()).or_insert_with(|| {
+                let reporter = context.failures.reporter(&context.name, &format!("service {name}"));
+                let (polled, polling) = stream::abortable(poll(agent.subscribe(&access, name)));
+                answers.push(polled);
+                Service { queries: Vec::new(), answer: None, reporter, polling }
+            });
+            service.queries = queries;
+            if service.queries.iter().any(|(_, is_answered)| !is_answered) {
+                service.publish(&context);
+            }
+        }
+    }
+}
+
+fn record(context: &Context, services: &mut HashMap<String, Service>, name: String, answer: Answer) {
+    let Some(service) = services.get_mut(&name) else { return };
+    match &answer {
+        Ok(_) => service.reporter.recover(),
+        Err(reason) => service.reporter.fail(reason.clone()),
+    }
+    service.answer = Some(answer);
+    service.publish(context);
+}
+
+/// The stream never ends.
+fn poll(subscription: Subscription) -> Answers {
+    let answers = stream::unfold((subscription, 0_u32), |(mut subscription, mut failures)| async move {
+        if let Some(retry) = failures.checked_sub(1) {
+            sleep(BACKOFF.jittered_delay(retry)).await;
+        }
+        let answer = subscription.next_answer().await;
+        failures = if answer.is_ok() { 0 } else { failures.saturating_add(1) };
+        Some(((subscription.service.clone(), answer), (subscription, failures)))
+    });
+    answers.boxed()
+}

@@ -1,0 +1,193 @@
+//! Sends blocking queries to a Consul agent, on a limited number of connections.
+
+use std::{sync::Arc, time::Duration};
+
+use base::percent::encode_component;
+use bytes::Bytes;
+use gateway_core::outside::{Connector, HttpClient, RequestOptions};
+use http::{HeaderValue, Request, Response};
+use resolver::Resolver;
+use tokio::{
+    sync::{Semaphore, watch},
+    time::{Instant, sleep_until},
+};
+
+use super::health::{self, TaggedInstance};
+
+/// By default, Consul allows a client 200 connections. We use at most 100, and leave room for
+/// those that are just closing.
+const CONNECTIONS_MAX: usize = 96;
+/// The time after which the agent must end a blocking query.
+const WAIT: Duration = Duration::from_secs(30);
+/// The same while services take turns on the connections.
+const WAIT_IN_TURNS: Duration = Duration::from_secs(1);
+/// How much longer than its `wait` a query may take.
+const GRACE: Duration = Duration::from_secs(10);
+/// The minimum time between two queries for a service, which keeps them below 10 a second.
+const QUERY_INTERVAL: Duration = Duration::from_millis(120);
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
+
+/// The connections to one agent. The registries of several datacenters can share it.
+pub(crate) struct Agent {
+    url: String,
+    client: HttpClient,
+    resolver: Resolver,
+    connections: Semaphore,
+    /// The number of subscriptions.
+    services: watch::Sender<usize>,
+}
+
+/// The settings of one registry.
+#[derive(Default)]
+pub(super) struct Access {
+    pub(super) token: Option<String>,
+    pub(super) datacenter: Option<String>,
+    pub(super) ca: Option<String>,
+}
+
+impl Agent {
+    /// `url` has no `/` at its end.
+    pub(crate) fn new(url: &str, connector: Connector) -> Self {
+        Self {
+            url: url.to_owned(),
+            resolver: connector.resolver.clone(),
+            client: HttpClient::new(connector),
+            connections: Semaphore::new(CONNECTIONS_MAX),
+            services: watch::Sender::new(0),
+        }
+    }
+
+    pub(super) fn subscribe(self: &Arc<Self>, access: &Arc<Access>, service: String) -> Subscription {
+        self.services.send_modify(|count| *count += 1);
+        Subscription {
+            agent: self.clone(),
+            access: access.clone(),
+            service,
+            index: 0,
+            not_before: Instant::now(),
+        }
+    }
+
+    /// Returns when there are more services than connections.
+    async fn until_crowded(&self) {
+        let mut services = self.services.subscribe();
+        let _ = services.wait_for(|count| *count > CONNECTIONS_MAX).await;
+    }
+}
+
+/// The queries for one service.
+pub(super) struct Subscription {
+    agent: Arc<Agent>,
+    access: Arc<Access>,
+    pub(super) service: String,
+    /// The index of the last answer. With 0, the next query does not block.
+    index: u64,
+    not_before: Instant,
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        self.agent.services.send_modify(|count| *count -= 1);
+    }
+}
+
+impl Subscription {
+    /// Returns the instances when they have changed, or when the agent ends the query.
+    pub(super) async fn next_answer(&mut self) -> Result<Vec<TaggedInstance>, String> {
+        let response = self.query().await;
+        // After a failure the index stays 0, so that a recovery shows at once.
+        let previous = std::mem::take(&mut self.index);
+        let (index, entries) = health::read(&response?, self.access.token.is_some())?;
+        let instances = health::resolve(entries, &self.agent.resolver).await?;
+        self.index = if index < previous { 0 } else { index };
+        Ok(instances)
+    }
+
+    async fn query(&mut self) -> Result<Response<Bytes>, String> {
+        let agent = self.agent.clone();
+        loop {
+            sleep_until(self.not_before).await;
+            let _permit = agent.connections.acquire().await;
+            self.not_before = Instant::now() + QUERY_INTERVAL;
+            let takes_turns = *agent.services.borrow() > CONNECTIONS_MAX;
+            let wait = if takes_turns { WAIT_IN_TURNS } else { WAIT };
+            let options = RequestOptions {
+                ca: self.access.ca.as_deref(),
+                timeout: if self.index == 0 { GRACE } else { wait + GRACE },
+                bytes_max: RESPONSE_BYTES_MAX,
+                is_repeatable: true,
+            };
+            let request = self.request(wait)?;
+            tokio::select! {
+                response = agent.client.send(request, options) => return response.map_err(|error| error.to_string()),
+                // A long query gives up its connection, or a new service would wait for its end.
+                () = agent.until_crowded(), if !takes_turns && self.index > 0 => {}
+            }
+        }
+    }
+
+    fn request(&self, wait: Duration) -> Result<Request<Bytes>, String> {
+        let mut parameters = Vec::new();
+        if self.index > 0 {
+            parameters.push(format!("index={}&wait={}s", self.index, wait.as_secs()));
+        }
+        parameters
+            .extend(self.access.datacenter.as_deref().map(|name| format!("dc={}", encode_component(name))));
+        let (base, service) = (&self.agent.url, encode_component(&self.service));
+        let url = format!("{base}/v1/health/service/{service}?{}", parameters.join("&"));
+        let mut request = Request::get(url.trim_end_matches('?'));
+        if let Some(token) = &self.access.token {
+            let mut value =
+                HeaderValue::from_str(token.trim()).map_err(|_| "the token has control characters")?;
+            value.set_sensitive(true);
+            request = request.header("x-consul-token", value);
+        }
+        request.body(Bytes::new()).map_err(|_| "`address` is not a valid URL".to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt},
+        net::TcpListener,
+    };
+
+    use super::*;
+
+    /// Answers one query, and returns its head.
+    async fn answer(listener: &TcpListener, index: u64, body: &str) -> String {
+        let (mut stream, mut head) = (listener.accept().await.unwrap().0, Vec::new());
+        while !head.ends_with(b"\r\n\r\n") {
+            head.push(stream.read_u8().await.unwrap());
+        }
+        let response =
+            format!("HTTP/1.1 200 OK\r\nconnection: close\r\nx-consul-index: {index}\r\n\r\n{body}");
+        stream.write_all(response.as_bytes()).await.unwrap();
+        String::from_utf8(head).unwrap()
+    }
+
+    #[tokio::test]
+    async fn queries_start_again_after_a_lower_index_or_a_failure_and_take_turns_in_a_crowd() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let agent =
+            Arc::new(Agent::new(&format!("http://{}", listener.local_addr().unwrap()), Connector::default()));
+        let access = Arc::new(Access { token: Some("t0ken\n".to_owned()), ..Access::default() });
+        let mut billing = agent.subscribe(&access, "billing".to_owned());
+        let mut crowd = Vec::new();
+        for (others, query, index, body) in [
+            (0, "", 7, "[]"),
+            (0, "?index=7&wait=30s", 3, "[]"),
+            (0, "", 3, "[]"),
+            (CONNECTIONS_MAX, "?index=3&wait=1s", 4, "nonsense"),
+            (0, "", 4, "[]"),
+        ] {
+            crowd.resize_with(others, || agent.subscribe(&access, "other".to_owned()));
+            let (result, head) =
+                tokio::join!(Box::pin(billing.next_answer()), answer(&listener, index, body));
+            assert!(head.starts_with(&format!("GET /v1/health/service/billing{query} ")), "{head}");
+            assert!(head.contains("x-consul-token: t0ken\r\n"));
+            assert_eq!(result.is_ok(), body == "[]");
+        }
+    }
+}

@@ -1,0 +1,25 @@
+//! Asks Kubernetes and Consul for the targets of upstreams (ADR 0147). A module uses only the
+//! modules below it in this table.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `clients` | runs one client for each registry of the config |
+//! | `slices` | follows the EndpointSlices of Kubernetes |
+//! | `consul` | follows the services of Consul |
+//! | `api_server` | connects to a Kubernetes API server, and watches its objects |
+//! | `context` | the handles that a client works with |
+//! | `failures` | which registries fail, for `gwctl doctor` |
+//! | `thread` | keeps long work off the node's runtime |
+
+#![warn(clippy::too_many_lines)]
+
+mod api_server;
+mod clients;
+mod consul;
+mod context;
+mod failures;
+mod slices;
+mod thread;
+
+pub use clients::Clients;
+pub use failures::{Failure, Failures};

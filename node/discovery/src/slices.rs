@@ -1,0 +1,173 @@
+//! Follows the EndpointSlices of a Kubernetes registry: one watch for the cluster, or one for each
+//! of its `namespaces`.
+
+mod table;
+
+use std::{
+    collections::{BTreeSet, HashSet},
+    time::Duration,
+};
+
+use futures::{StreamExt, future::join_all};
+use model::{Config, Name, registry::ServiceQuery};
+use tokio::time::timeout;
+
+use self::table::{Answer, Table};
+use crate::{
+    api_server::{self, Collection, Event},
+    context::{Context, Queries},
+};
+
+/// How often unusable credentials are read again. The files of a service account can appear late.
+const CREDENTIALS_INTERVAL: Duration = Duration::from_secs(5);
+/// The maximum number of events that are applied before their services are published.
+const BATCH_MAX: usize = 256;
+
+/// Publishes the instances of the registry's services. Never returns.
+pub(crate) async fn follow(context: Context, secrets: Config) {
+    let client = connect(&context, &secrets).await;
+    let mut namespaces: BTreeSet<_> = context.registry.namespaces.iter().map(Some).collect();
+    if namespaces.is_empty() {
+        namespaces.insert(None);
+    }
+    let mut followers = Vec::new();
+    for namespace in namespaces {
+        followers.push(Follower::new(&context, namespace).run(client.clone()));
+    }
+    join_all(followers).await;
+}
+
+/// Waits until the credentials are usable.
+async fn connect(context: &Context, secrets: &Config) -> kube::Client {
+    let reporter = context.failures.reporter(&context.name, "credentials");
+    let mut new_services = context.sources.new_services();
+    loop {
+        match api_server::connect(&context.registry, secrets, &context.connector) {
+            Ok(client) => return client,
+            Err(reason) => reporter.fail(reason),
+        }
+        for (query, _) in context.queries().values().flatten() {
+            context.sources.report_failure(query);
+        }
+        let _ = timeout(CREDENTIALS_INTERVAL, new_services.changed()).await;
+    }
+}
+
+/// The state of one watch.
+struct Follower<'c> {
+    context: &'c Context,
+    /// `None` for all namespaces.
+    namespace: Option<&'c Name>,
+    /// `None` before the first complete list.
+    table: Option<Table>,
+    is_failing: bool,
+    /// May still have services that are no longer used. `Sources` ignores their answers.
+    queries: Queries,
+    /// The queries whose wrong port has been logged.
+    logged: HashSet<ServiceQuery>,
+}
+
+impl<'c> Follower<'c> {
+    fn new(context: &'c Context, namespace: Option<&'c Name>) -> Self {
+        Self {
+            context,
+            namespace,
+            table: None,
+            is_failing: false,
+            queries: Queries::new(),
+            logged: HashSet::new(),
+        }
+    }
+
+    async fn run(mut self, client: kube::Client) {
+        let part = match self.namespace {
+            Some(namespace) => format!("EndpointSlices of {namespace}"),
+            None => "EndpointSlices".to_owned(),
+        };
+        let reporter = self.context.failures.reporter(&self.context.name, &part);
+        let collection = Collection {
+            group: "discovery.k8s.io",
+            version: "v1",
+            kind: "EndpointSlice",
+            plural: "endpointslices",
+            namespace: self.namespace.map(Name::to_string),
+            field_selector: None,
+            is_optional: false,
+        };
+        let mut batches = api_server::watch(client, collection).boxed().ready_chunks(BATCH_MAX);
+        let mut new_services = self.context.sources.new_services();
+        new_services.mark_changed();
+        loop {
+            let changed = tokio::select! {
+                Ok(()) = new_services.changed() => self.read_queries(),
+                Some(batch) = batches.next() => {
+                    let mut changed = BTreeSet::<String>::new();
+                    for event in batch {
+                        match &event {
+                            Event::Failed(reason) => reporter.fail(reason.clone()),
+                            _ => reporter.recover(),
+                        }
+                        changed.extend(self.apply(event));
+                    }
+                    changed
+                }
+                else => return,
+            };
+            for service in &changed {
+                self.publish(service);
+            }
+        }
+    }
+
+    /// Reads the queries again. Returns the services that have a query without an answer.
+    fn read_queries(&mut self) -> BTreeSet<String> {
+        let mut queries = self.context.queries();
+        if let Some(namespace) = self.namespace {
+            queries.retain(|service, _| service.split('/').next() == Some(namespace.as_str()));
+        }
+        self.logged.retain(|query| queries.contains_key(&query.service));
+        self.queries = queries;
+        let mut unanswered = BTreeSet::new();
+        for (service, queries) in &self.queries {
+            // An answer can be from a previous client, but then the first list replaces it.
+            if queries.iter().any(|(_, is_answered)| !is_answered) {
+                unanswered.insert(service.clone());
+            }
+        }
+        unanswered
+    }
+
+    /// Returns the services whose answers may have changed.
+    fn apply(&mut self, event: Event) -> Vec<String> {
+        self.is_failing = matches!(event, Event::Failed(_));
+        match event {
+            Event::Put(slice) => return self.table.as_mut().map_or_else(Vec::new, |table| table.put(&slice)),
+            Event::Deleted(slice) => {
+                return self.table.as_mut().and_then(|table| table.remove(&slice)).into_iter().collect();
+            }
+            Event::Listed(slices) => self.table = Some(Table::new(&slices)),
+            Event::Failed(_) => {}
+        }
+        self.read_queries();
+        self.queries.keys().cloned().collect()
+    }
+
+    fn publish(&mut self, service: &str) {
+        let sources = &self.context.sources;
+        for (query, _) in self.queries.get(service).into_iter().flatten() {
+            // During a failure the table is out of date. The other members may know more.
+            match self.table.as_ref().filter(|_| !self.is_failing).map(|table| table.answer(query)) {
+                Some(Answer::Instances(instances)) => sources.publish(query, instances),
+                Some(Answer::WrongPort(ports)) => {
+                    if self.logged.insert(query.clone()) {
+                        let advice = "set the target's `port` to the name of one of the Service's ports";
+                        tracing::warn!(service = %query, ?ports, advice, "a target selects no port");
+                    }
+                    sources.publish(query, Vec::new());
+                }
+                None if !self.is_failing => {}
+                Some(Answer::Unreadable) | None => sources.report_failure(query),
+            }
+        }
+    }
+}

@@ -1,0 +1,255 @@
+//! The EndpointSlices of one watch, by Service.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    net::{IpAddr, SocketAddr},
+    num::NonZeroU16,
+};
+
+use model::registry::{Instance, Readiness, ServiceQuery};
+use serde::Deserialize;
+use serde_json::Value;
+
+/// The label that names the Service of a slice.
+const SERVICE_LABEL: &str = "kubernetes.io/service-name";
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Slice {
+    address_type: String,
+    endpoints: Option<Vec<Endpoint>>,
+    ports: Option<Vec<Port>>,
+}
+
+#[derive(Deserialize)]
+struct Endpoint {
+    /// Only the first address has a meaning.
+    addresses: Vec<String>,
+    conditions: Option<Conditions>,
+    zone: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Conditions {
+    ready: Option<bool>,
+    serving: Option<bool>,
+    terminating: Option<bool>,
+}
+
+#[derive(Deserialize)]
+struct Port {
+    name: Option<String>,
+    port: Option<u16>,
+    protocol: Option<String>,
+}
+
+impl Slice {
+    fn endpoints(&self) -> &[Endpoint] {
+        self.endpoints.as_deref().filter(|_| self.address_type != "FQDN").unwrap_or_default()
+    }
+
+    /// Returns the name and number of each TCP port. The only port of a Service may have an empty name.
+    fn ports(&self) -> impl Iterator<Item = (&str, u16)> {
+        let ports = self.ports.iter().flatten();
+        ports.filter(|port| port.protocol.as_deref().is_none_or(|protocol| protocol == "TCP")).filter_map(
+            |port| Some((port.name.as_deref().unwrap_or_default(), NonZeroU16::new(port.port?)?.get())),
+        )
+    }
+}
+
+impl Endpoint {
+    fn instance(&self, port: u16) -> Option<Instance> {
+        let ip: IpAddr = self.addresses.first()?.parse().ok()?;
+        // A missing `ready` or `serving` means true.
+        let readiness = match &self.conditions {
+            None | Some(Conditions { ready: None | Some(true), .. }) => Readiness::Ready,
+            Some(Conditions { terminating: Some(true), serving: None | Some(true), .. }) => {
+                Readiness::Terminating
+            }
+            Some(_) => Readiness::NotReady,
+        };
+        let zone = self.zone.clone().filter(|zone| !zone.is_empty());
+        Some(Instance { address: SocketAddr::new(ip, port), readiness, zone, weight: 1 })
+    }
+}
+
+/// What the slices of a Service say about a query.
+#[derive(Debug, PartialEq)]
+pub(super) enum Answer {
+    Instances(Vec<Instance>),
+    /// The Service has endpoints, but the query selects none of these ports.
+    WrongPort(Vec<String>),
+    /// No instance was found, but a slice or an address can't be read. That is no empty answer.
+    Unreadable,
+}
+
+/// Services and slices are both named `NAMESPACE/NAME`.
+#[derive(Default)]
+pub(super) struct Table {
+    /// The slices of each Service. `None` for a slice that can't be read.
+    services: HashMap<String, BTreeMap<String, Option<Slice>>>,
+    /// The Service of each slice. The label can change.
+    owners: HashMap<String, String>,
+}
+
+fn qualified_name(slice: &Value, name: &Value) -> Option<String> {
+    Some(format!("{}/{}", slice["metadata"]["namespace"].as_str()?, name.as_str()?))
+}
+
+impl Table {
+    pub(super) fn new(slices: &[Value]) -> Self {
+        let mut table = Self::default();
+        for slice in slices {
+            table.put(slice);
+        }
+        table
+    }
+
+    /// Adds or replaces a slice. Returns the Services that it belongs to, and belonged to.
+    pub(super) fn put(&mut self, slice: &Value) -> Vec<String> {
+        let mut changed: Vec<String> = self.remove(slice).into_iter().collect();
+        let metadata = &slice["metadata"];
+        if let Some(name) = qualified_name(slice, &metadata["name"])
+            && let Some(service) = qualified_name(slice, &metadata["labels"][SERVICE_LABEL])
+        {
+            self.services
+                .entry(service.clone())
+                .or_default()
+                .insert(name.clone(), Slice::deserialize(slice).ok());
+            self.owners.insert(name, service.clone());
+            changed.push(service);
+        }
+        changed
+    }
+
+    /// Removes a slice, and returns its Service.
+    pub(super) fn remove(&mut self, slice: &Value) -> Option<String> {
+        let name = qualified_name(slice, &slice["metadata"]["name"])?;
+        let service = self.owners.remove(&name)?;
+        let slices = self.services.get_mut(&service)?;
+        slices.remove(&name);
+        if slices.is_empty() {
+            self.services.remove(&service);
+        }
+        Some(service)
+    }
+
+    pub(super) fn answer(&self, query: &ServiceQuery) -> Answer {
+        let Some(all) = self.services.get(&query.service) else { return Answer::Instances(Vec::new()) };
+        let slices: Vec<&Slice> =
+            all.values().flatten().filter(|slice| !slice.endpoints().is_empty()).collect();
+        let names: BTreeSet<&str> =
+            slices.iter().flat_map(|slice| slice.ports()).map(|(name, _)| name).collect();
+        let wanted = query.port.as_deref().or(names.first().copied().filter(|_| names.len() == 1));
+
+        let mut found: Vec<Option<Instance>> = Vec::new();
+        for slice in &slices {
+            if let Some((_, port)) = slice.ports().find(|(name, _)| Some(*name) == wanted) {
+                found.extend(slice.endpoints().iter().map(|endpoint| endpoint.instance(port)));
+            }
+        }
+        if found.iter().all(Option::is_none) && (!found.is_empty() || all.values().any(Option::is_none)) {
+            return Answer::Unreadable;
+        }
+        if found.is_empty() && !slices.is_empty() {
+            return Answer::WrongPort(names.into_iter().map(str::to_owned).collect());
+        }
+        let mut instances: Vec<Instance> = found.into_iter().flatten().collect();
+        if instances.iter().any(|instance| instance.address.is_ipv4()) {
+            instances.retain(|instance| instance.address.is_ipv4());
+        }
+        // An address can be in two slices while it moves. The best state sorts first.
+        instances.sort_unstable();
+        instances.dedup_by_key(|instance| instance.address);
+        Answer::Instances(instances)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::Name;
+    use serde_json::json;
+
+    use super::*;
+
+    fn slice(name: &str, ports: Value, endpoints: Value) -> Value {
+        json!({
+            "metadata": {"namespace": "shop", "name": name, "labels": {"kubernetes.io/service-name": "orders"}},
+            "addressType": "IPv4", "ports": ports, "endpoints": endpoints,
+        })
+    }
+
+    fn http(name: &str, port: u16, address: &str) -> Value {
+        slice(name, json!([{"name": "http", "port": port}]), json!([{"addresses": [address]}]))
+    }
+
+    fn answer(table: &Table, port: Option<&str>) -> Answer {
+        let (registry, service) = (Name::new("prod").unwrap(), "shop/orders".to_owned());
+        table.answer(&ServiceQuery { registry, service, port: port.map(str::to_owned), tags: Vec::new() })
+    }
+
+    fn instances(table: &Table, port: Option<&str>) -> Vec<String> {
+        let Answer::Instances(instances) = answer(table, port) else { panic!("no instances") };
+        instances.iter().map(|one| format!("{} {:?}", one.address, one.readiness)).collect()
+    }
+
+    #[test]
+    fn conditions_decide_the_readiness() {
+        for (conditions, expected) in [
+            (json!({}), "Ready"),
+            (json!({"ready": true, "terminating": true}), "Ready"),
+            (json!({"ready": false, "serving": true, "terminating": true}), "Terminating"),
+            (json!({"ready": false, "serving": false, "terminating": true}), "NotReady"),
+            (json!({"ready": false, "serving": true}), "NotReady"),
+        ] {
+            let endpoints = json!([{"addresses": ["10.0.0.1"], "conditions": conditions}]);
+            let table = Table::new(&[slice("a", json!([{"port": 80}]), endpoints)]);
+            assert_eq!(instances(&table, None), [format!("10.0.0.1:80 {expected}")]);
+        }
+    }
+
+    #[test]
+    fn slices_have_their_own_ports_and_may_share_an_address() {
+        let mut stale = http("a", 80, "10.0.0.1");
+        stale["endpoints"][0]["conditions"] = json!({"ready": false});
+        let table = Table::new(&[stale, http("b", 80, "10.0.0.1"), http("c", 81, "10.0.0.2")]);
+        assert_eq!(instances(&table, Some("http")), ["10.0.0.1:80 Ready", "10.0.0.2:81 Ready"]);
+    }
+
+    #[test]
+    fn ipv6_is_used_only_without_ipv4() {
+        let mut table = Table::new(&[http("a", 80, "10.0.0.1"), http("b", 80, "fd00::1")]);
+        assert_eq!(instances(&table, None), ["10.0.0.1:80 Ready"]);
+        assert_eq!(table.remove(&http("a", 80, "10.0.0.1")).unwrap(), "shop/orders");
+        assert_eq!(instances(&table, None), ["[fd00::1]:80 Ready"]);
+    }
+
+    #[test]
+    fn a_query_must_select_one_port() {
+        let ports = json!([{"name": "http", "port": 80}, {"name": "admin", "port": 81}]);
+        let table = Table::new(&[slice("a", ports, json!([{"addresses": ["10.0.0.1"]}]))]);
+        assert_eq!(instances(&table, Some("admin")), ["10.0.0.1:81 Ready"]);
+        for port in [None, Some("grpc")] {
+            assert_eq!(answer(&table, port), Answer::WrongPort(vec!["admin".to_owned(), "http".to_owned()]));
+        }
+    }
+
+    #[test]
+    fn a_malformed_slice_is_no_empty_answer_and_blocks_no_other() {
+        for malformed in [slice("a", json!(7), json!([])), http("a", 80, "nonsense")] {
+            let mut table = Table::new(&[malformed, json!(null)]);
+            assert_eq!(answer(&table, None), Answer::Unreadable);
+            table.put(&http("b", 80, "10.0.0.2"));
+            assert_eq!(instances(&table, None), ["10.0.0.2:80 Ready"]);
+        }
+    }
+
+    #[test]
+    fn a_slice_with_a_new_label_leaves_its_service() {
+        let mut moved = http("a", 80, "10.0.0.1");
+        let mut table = Table::new(std::slice::from_ref(&moved));
+        moved["metadata"]["labels"][SERVICE_LABEL] = json!("billing");
+        assert_eq!(table.put(&moved), ["shop/orders", "shop/billing"]);
+        assert!(instances(&table, None).is_empty());
+    }
+}
