@@ -20,6 +20,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("yaml", &[]),
     ("model", &["base", "yaml"]),
     ("config-files", &["model", "yaml"]),
+    ("kubernetes", &["model"]),
     ("cache", &["base"]),
     ("limits", &["base"]),
     ("floating", &[]),

@@ -1,0 +1,173 @@
+//! Resolves the references of a route: Services, and upstreams and policies from gwctl.
+
+use std::collections::BTreeSet;
+
+use model::{Kind, Name, document};
+use serde_json::{Value, json};
+
+use crate::{
+    context::{Context, Draft},
+    key::{ObjectKey, ResourceKind},
+    names,
+    objects::Body,
+    rule::References,
+    spec::{Reference, ServicePort},
+    status::Fault,
+    tls_policy,
+};
+
+/// The API group of the objects from gwctl.
+const PHALANX_GROUP: &str = "phalanx.internal";
+const NOT_FOUND: &str = "BackendNotFound";
+
+pub(crate) struct Resolver<'r, 'c> {
+    pub(crate) context: &'r mut Context<'c>,
+    pub(crate) route: &'r ObjectKey,
+    /// The name of the route for the current rule.
+    pub(crate) name: Name,
+    /// The upstreams and policies that the current rule needs.
+    pub(crate) drafts: Vec<Draft>,
+    /// The first reference of any rule that could not be resolved.
+    pub(crate) unresolved: Option<Fault>,
+    /// The BackendTLSPolicies of the route's Services.
+    pub(crate) tls_policies: BTreeSet<ObjectKey>,
+}
+
+impl References for Resolver<'_, '_> {
+    fn upstream(&mut self, backend: &Reference, settings: &Value) -> Option<String> {
+        let result = if backend.is_to("", "Service") {
+            self.service(backend, settings)
+        } else {
+            self.gwctl_object(backend, Kind::Upstream)
+        };
+        self.record(result)
+    }
+
+    fn policy(&mut self, reference: &Reference) -> Option<String> {
+        let result = self.gwctl_object(reference, Kind::Policy);
+        self.record(result)
+    }
+
+    fn cors(&mut self, policy: Value) -> String {
+        self.add((Kind::Policy, self.name.clone(), policy)).to_string()
+    }
+
+    fn closed_upstream(&mut self) -> Option<String> {
+        // No host has this address (RFC 5737), so the upstream never gets a target.
+        let upstream = json!({"targets": [{"registered": ["192.0.2.0/32"]}]});
+        let name = self.context.name(&self.route.namespace, "unresolved");
+        Some(self.add((Kind::Upstream, name, upstream)).to_string())
+    }
+}
+
+impl Resolver<'_, '_> {
+    fn record(&mut self, result: Result<Name, Fault>) -> Option<String> {
+        self.unresolved = self.unresolved.take().or(result.as_ref().err().cloned());
+        result.ok().map(|name| name.to_string())
+    }
+
+    fn add(&mut self, draft: Draft) -> Name {
+        let name = draft.1.clone();
+        if !self.drafts.iter().any(|(kind, known, _)| *kind == draft.0 && *known == name) {
+            self.drafts.push(draft);
+        }
+        name
+    }
+
+    /// Returns the upstream or policy that a reference names, if `uses` allows it.
+    fn gwctl_object(&self, reference: &Reference, kind: Kind) -> Result<Name, Fault> {
+        let (uses, name) = (&self.context.settings.uses, &reference.name);
+        let (expected, allowed) =
+            if kind == Kind::Policy { ("Policy", &uses.policies) } else { ("Upstream", &uses.upstreams) };
+        if reference.group.as_deref() != Some(PHALANX_GROUP) || reference.kind.as_deref() != Some(expected) {
+            let message = format!(
+                "{name} has an unsupported group or kind: use a Service, or {expected} of {PHALANX_GROUP}"
+            );
+            return Err(Fault::new("InvalidKind", message));
+        }
+        let Some(name) =
+            allowed.iter().find(|allowed| allowed.as_str() == name && !allowed.belongs_to_controller())
+        else {
+            let message = format!("the {kind} {name} is not in gateway_api.uses of the registry");
+            return Err(Fault::new("RefNotPermitted", message));
+        };
+        if !self.context.checker.exists(kind, name) {
+            return Err(Fault::new(NOT_FOUND, format!("there is no {kind} {name}")));
+        }
+        Ok(name.clone())
+    }
+
+    /// Adds the upstream for a Service. All rules with the same `settings` share it.
+    fn service(&mut self, backend: &Reference, settings: &Value) -> Result<Name, Fault> {
+        let key = backend.key(ResourceKind::Service, self.route);
+        self.context.check_grant(self.route, &key)?;
+        let port = find_port(self.context, &key, backend.port)?;
+        let mut target =
+            json!({"registry": self.context.registry, "service": format!("{}/{}", key.namespace, key.name)});
+        if !port.name.is_empty() {
+            target["port"] = json!(port.name);
+        }
+        let mut upstream = settings.clone();
+        upstream["targets"] = json!([target]);
+        let mut rest = format!("{}.{}", key.name, port.port);
+        if self.route.kind == ResourceKind::TlsRoute {
+            rest += "-tls";
+        } else {
+            self.add_transport(&mut upstream, &key, port)?;
+        }
+        if *settings != json!({}) {
+            rest = format!("{rest}-{:.16}", names::hash(&document::canonical(settings)));
+        }
+        let name = self.context.name(&key.namespace, &rest);
+        Ok(self.add((Kind::Upstream, name, upstream)))
+    }
+
+    /// Sets `tls` and `protocol` of the upstream for a Service's port.
+    fn add_transport(
+        &mut self,
+        upstream: &mut Value,
+        service: &ObjectKey,
+        port: &ServicePort,
+    ) -> Result<(), Fault> {
+        let policies = tls_policy::for_service(self.context, service);
+        self.tls_policies.extend(policies.iter().map(|&(key, _)| key.clone()));
+        let find =
+            |wanted: Option<&str>| policies.iter().find(|(_, port)| *port == wanted).map(|&(key, _)| key);
+        if let Some(policy) = find(Some(&port.name)).or(find(None)) {
+            let invalid =
+                |fault: Fault| Fault::new("InvalidBackendTLSPolicy", format!("{policy}: {}", fault.message));
+            upstream["tls"] = tls_policy::settings(self.context, policy).map_err(invalid)?;
+        } else if port.app_protocol == "kubernetes.io/wss" {
+            let message =
+                format!("{service} has the appProtocol kubernetes.io/wss, so it needs a BackendTLSPolicy");
+            return Err(Fault::new("UnsupportedProtocol", message));
+        }
+        if port.app_protocol == "kubernetes.io/h2c" {
+            upstream["protocol"] = json!("http2");
+        }
+        Ok(())
+    }
+}
+
+fn find_port<'c>(
+    context: &mut Context<'c>,
+    key: &ObjectKey,
+    number: Option<u16>,
+) -> Result<&'c ServicePort, Fault> {
+    let Some(Body::Service(service)) = context.get(key).map(|object| &object.body) else {
+        return Err(Fault::new(NOT_FOUND, format!("there is no {key}")));
+    };
+    // Such a Service could name any host that the nodes can reach (CVE-2021-25740).
+    if service.kind == "ExternalName" {
+        return Err(Fault::new(
+            "InvalidKind",
+            format!("{key} has the type ExternalName: use an upstream from gwctl"),
+        ));
+    }
+    let number =
+        number.ok_or_else(|| Fault::new(NOT_FOUND, format!("the reference to {key} needs a port")))?;
+    let mut ports = service.ports.iter().filter(|port| port.protocol.as_deref().unwrap_or("TCP") == "TCP");
+    ports
+        .find(|port| port.port == number)
+        .ok_or_else(|| Fault::new(NOT_FOUND, format!("{key} has no TCP port {number}")))
+}

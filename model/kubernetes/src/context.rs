@@ -1,0 +1,129 @@
+//! All inputs of a step of the translation. The context records what a step reads and checks, so that
+//! the step only runs again after one of its inputs has changed.
+
+use std::{collections::BTreeSet, fmt, sync::Arc};
+
+use model::{Kind, Name, Op, Violation, document, registry::GatewayApi};
+use serde_json::Value;
+
+use crate::{
+    key::{GATEWAY_GROUP, ObjectKey, ResourceKind},
+    names,
+    objects::{Body, Object, Objects},
+    spec::Reference,
+    status::Fault,
+};
+
+/// What the translation needs to know of Phalanx.
+pub trait Checker {
+    /// True if an object from gwctl exists.
+    fn exists(&self, kind: Kind, name: &Name) -> bool;
+
+    /// Checks these [`Op::Put`]s alone, as `apply` would: a route with its upstreams and policies, an
+    /// upstream, or a certificate.
+    fn check(&self, ops: &[Op]) -> Result<(), Vec<Violation>>;
+}
+
+/// A config object that the translation has generated.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Generated {
+    /// The canonical document, for [`Op::Put`].
+    pub doc: Arc<[u8]>,
+    /// The route or Secret from which it comes. For a shared upstream, the first route that uses it.
+    pub source: Arc<ObjectKey>,
+}
+
+// The document is left out because it may contain a private key.
+impl fmt::Debug for Generated {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} bytes from {}", self.doc.len(), self.source)
+    }
+}
+
+/// A config object that is not checked yet.
+pub(crate) type Draft = (Kind, Name, Value);
+/// A config object that has passed the checks.
+pub(crate) type Checked = ((Kind, Name), Generated);
+
+/// The inputs that a step has used.
+#[derive(Default)]
+pub(crate) struct Trace {
+    /// Keys of objects, also of missing ones, and scopes of lists.
+    pub(crate) reads: BTreeSet<ObjectKey>,
+    checks: Vec<(Vec<Op>, Result<(), String>)>,
+}
+
+pub(crate) struct Context<'c> {
+    pub(crate) registry: &'c Name,
+    pub(crate) settings: &'c GatewayApi,
+    pub(crate) objects: &'c Objects,
+    pub(crate) checker: &'c dyn Checker,
+    /// The trace of the step's last run. Its checks are not repeated.
+    pub(crate) last: Trace,
+    pub(crate) trace: Trace,
+}
+
+impl<'c> Context<'c> {
+    pub(crate) fn get(&mut self, key: &ObjectKey) -> Option<&'c Object> {
+        self.trace.reads.insert(key.clone());
+        self.objects.get(key)
+    }
+
+    /// Returns the objects of a namespace, oldest first. An empty namespace stands for all.
+    pub(crate) fn list(&mut self, kind: ResourceKind, namespace: &str) -> Vec<(&'c ObjectKey, &'c Object)> {
+        let scope = ObjectKey::from_parts(kind, namespace, "");
+        let objects = self.objects.list(&scope);
+        self.trace.reads.insert(scope);
+        objects
+    }
+
+    pub(crate) fn name(&self, namespace: &str, rest: &str) -> Name {
+        names::generate(self.registry, namespace, rest)
+    }
+
+    /// Fails if a reference to a Service or Secret leaves its namespace without a ReferenceGrant.
+    pub(crate) fn check_grant(&mut self, from: &ObjectKey, to: &ObjectKey) -> Result<(), Fault> {
+        let has_kind = |entry: &Reference, group: &str, kind: ResourceKind| {
+            entry.group.as_deref().unwrap_or_default() == group && entry.kind.as_deref() == Some(kind.kind())
+        };
+        let is_source = |entry: &Reference| {
+            has_kind(entry, GATEWAY_GROUP, from.kind) && entry.namespace.as_ref() == Some(&from.namespace)
+        };
+        let is_target = |entry: &Reference| {
+            has_kind(entry, "", to.kind) && (entry.name.is_empty() || entry.name == to.name)
+        };
+        let allows = |object: &Object| matches!(&object.body, Body::Grant(grant) if grant.from.iter().any(is_source) && grant.to.iter().any(is_target));
+        if from.namespace == to.namespace
+            || self
+                .list(ResourceKind::ReferenceGrant, &to.namespace)
+                .into_iter()
+                .any(|(_, grant)| allows(grant))
+        {
+            return Ok(());
+        }
+        Err(Fault::new("RefNotPermitted", format!("no ReferenceGrant allows {from} to use {to}")))
+    }
+
+    /// Checks objects that belong together. Returns their documents, or the messages of the checks.
+    pub(crate) fn check(&mut self, source: &ObjectKey, drafts: &[Draft]) -> Result<Vec<Checked>, String> {
+        let source = Arc::new(source.clone());
+        let (mut ops, mut checked) = (Vec::new(), Vec::new());
+        for (kind, name, value) in drafts {
+            let doc = document::read_object(*kind, &format!("{}.{name}", kind.plural()), value);
+            let doc = doc.map_err(|invalid| describe(&invalid.violations))?;
+            ops.push(Op::Put { kind: *kind, name: name.clone(), doc: doc.clone() });
+            checked.push(((*kind, name.clone()), Generated { doc, source: source.clone() }));
+        }
+        let result = match self.trace.checks.iter().chain(&self.last.checks).find(|(known, _)| *known == ops)
+        {
+            Some((_, result)) => result.clone(),
+            None => self.checker.check(&ops).map_err(|violations| describe(&violations)),
+        };
+        self.trace.checks.push((ops, result.clone()));
+        result.map(|()| checked)
+    }
+}
+
+fn describe(violations: &[Violation]) -> String {
+    violations.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+}

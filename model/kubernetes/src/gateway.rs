@@ -1,0 +1,181 @@
+//! Translates the GatewayClasses and Gateways of the controller.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    net::IpAddr,
+    ops::Range,
+};
+
+use serde_json::{Value, json};
+
+use crate::{
+    certificate,
+    context::{Checked, Context},
+    key::{ObjectKey, ResourceKind},
+    listener::Listener,
+    objects::{Body, Object, Version},
+    spec::GatewaySpec,
+    status::{Fault, Status, condition},
+};
+
+/// The maximum number of addresses in the status of a Gateway.
+const ADDRESSES_MAX: usize = 16;
+/// The features whose conformance tests apply, in the order that the status requires.
+const FEATURES: [&str; 29] = [
+    "BackendTLSPolicy",
+    "BackendTLSPolicySANValidation",
+    "GRPCRoute",
+    "GRPCRouteNamedRouteRule",
+    "Gateway",
+    "GatewayHTTPListenerIsolation",
+    "HTTPRoute",
+    "HTTPRoute303RedirectStatusCode",
+    "HTTPRoute307RedirectStatusCode",
+    "HTTPRoute308RedirectStatusCode",
+    "HTTPRouteBackendProtocolH2C",
+    "HTTPRouteBackendProtocolWebSocket",
+    "HTTPRouteBackendRequestHeaderModification",
+    "HTTPRouteBackendTimeout",
+    "HTTPRouteHostRewrite",
+    "HTTPRouteMethodMatching",
+    "HTTPRouteNamedRouteRule",
+    "HTTPRoutePathRedirect",
+    "HTTPRoutePathRewrite",
+    "HTTPRoutePortRedirect",
+    "HTTPRouteQueryParamMatching",
+    "HTTPRouteRequestMirror",
+    "HTTPRouteRequestMultipleMirrors",
+    "HTTPRouteRequestPercentageMirror",
+    "HTTPRouteRequestTimeout",
+    "HTTPRouteResponseHeaderModification",
+    "HTTPRouteSchemeRedirect",
+    "ReferenceGrant",
+    "TLSRoute",
+];
+
+/// All Gateways of the controller.
+#[derive(Default)]
+pub(crate) struct Gateways {
+    /// The status of each GatewayClass that names the controller.
+    pub(crate) classes: Vec<(ObjectKey, Status)>,
+    pub(crate) by_key: BTreeMap<ObjectKey, Gateway>,
+    /// The listeners of all Gateways, beginning with the oldest Gateway's.
+    pub(crate) listeners: Vec<Listener>,
+    pub(crate) certificates: Vec<Checked>,
+    addresses: Vec<String>,
+}
+
+#[derive(PartialEq, Eq)]
+pub(crate) struct Gateway {
+    version: Version,
+    /// Why the whole Gateway is not accepted.
+    refusal: Option<Fault>,
+    /// Indexes into [`Gateways::listeners`].
+    pub(crate) listeners: Range<usize>,
+}
+
+impl Gateways {
+    pub(crate) fn translate(context: &mut Context<'_>) -> Self {
+        let mut all = Self { addresses: addresses(context), ..Self::default() };
+        let mut class_faults = BTreeMap::new();
+        for (key, object) in context.list(ResourceKind::GatewayClass, "") {
+            let Body::Class(spec) = &object.body else { continue };
+            if spec.controller_name == context.settings.controller {
+                let fault = parameters_fault(&spec.parameters_ref);
+                let features = FEATURES.map(|name| json!({"name": name}));
+                let status = json!({"conditions": [condition("Accepted", fault.as_ref())], "supportedFeatures": features});
+                all.classes.push((key.clone(), Status::new(&object.version, status)));
+                class_faults.insert(&key.name, fault);
+            }
+        }
+        for (key, object) in context.list(ResourceKind::Gateway, "") {
+            let Body::Gateway(spec) = &object.body else { continue };
+            let Some(class_fault) = class_faults.get(&spec.gateway_class_name) else { continue };
+            let refusal = class_fault.clone().or_else(|| all.refusal(object, spec));
+            let start = all.listeners.len();
+            for listener in &spec.listeners {
+                let mut listener = Listener::new(key, spec, listener, context.settings.ports);
+                if let Some(fault) = &refusal {
+                    (listener.owns, listener.refusal) = (None, Some(Fault::new("Invalid", &fault.message)));
+                }
+                all.listeners.push(listener);
+            }
+            let gateway =
+                Gateway { version: object.version.clone(), refusal, listeners: start..all.listeners.len() };
+            all.by_key.insert(key.clone(), gateway);
+        }
+        all.settle_conflicts();
+        all.certificates = certificate::translate(context, &mut all.listeners);
+        all
+    }
+
+    fn refusal(&self, object: &Object, spec: &GatewaySpec) -> Option<Fault> {
+        if let Some(error) = &object.error {
+            return Some(Fault::new("Invalid", error));
+        }
+        // A Gateway that asks for a private address must not be served at a public one.
+        let mut requested = spec.addresses.iter().filter_map(|address| address["value"].as_str());
+        if let Some(address) = requested.find(|address| !self.addresses.iter().any(|own| own == address)) {
+            let message =
+                format!("all Gateways share the addresses of the nodes, and {address} is not among them");
+            return Some(Fault::new("UnsupportedAddress", message));
+        }
+        parameters_fault(&spec.infrastructure["parametersRef"])
+    }
+
+    /// Of the listeners with the same port and hostname, only the first keeps its hostname.
+    fn settle_conflicts(&mut self) {
+        let mut owners: HashMap<_, ObjectKey> = HashMap::new();
+        for listener in &mut self.listeners {
+            let Some(place) = listener.owns else { continue };
+            let claim = (place, listener.spec.hostname.clone());
+            if let Some(owner) = owners.get(&claim) {
+                let message = format!("{owner} already has a listener with this port and hostname");
+                (listener.owns, listener.refusal) = (None, Some(Fault::new("HostnameConflict", message)));
+            } else {
+                owners.insert(claim, listener.gateway.clone());
+            }
+        }
+    }
+
+    /// Returns the status of a Gateway. `attached` has the number of routes of each listener.
+    pub(crate) fn status(&self, gateway: &Gateway, attached: &[usize]) -> Status {
+        let listeners = &self.listeners[gateway.listeners.clone()];
+        let outages: Vec<String> =
+            listeners.iter().filter_map(Listener::outage).map(|fault| fault.message).collect();
+        let message = outages.join("; ");
+        let accepted = match &gateway.refusal {
+            None if !outages.is_empty() => {
+                let is_accepted = listeners.iter().any(|listener| listener.refusal.is_none());
+                Fault::new("ListenersNotValid", &message).condition("Accepted", is_accepted)
+            }
+            refusal => condition("Accepted", refusal.as_ref()),
+        };
+        let outage = (outages.len() == listeners.len()).then(|| Fault::new("Invalid", message));
+        let addresses = self.addresses.iter().take(ADDRESSES_MAX).map(|address| {
+            let kind = if address.parse::<IpAddr>().is_ok() { "IPAddress" } else { "Hostname" };
+            json!({"type": kind, "value": address})
+        });
+        let listeners: Value =
+            gateway.listeners.clone().map(|at| self.listeners[at].status(attached[at])).collect();
+        let conditions = [accepted, condition("Programmed", outage.as_ref())];
+        let status = json!({"addresses": Value::from_iter(addresses), "conditions": conditions, "listeners": listeners});
+        Status::new(&gateway.version, status)
+    }
+}
+
+fn parameters_fault(reference: &Value) -> Option<Fault> {
+    (!reference.is_null())
+        .then(|| Fault::new("InvalidParameters", "parametersRef is not supported: remove it"))
+}
+
+/// Returns the addresses at which clients reach the nodes.
+fn addresses(context: &mut Context<'_>) -> Vec<String> {
+    let settings = context.settings;
+    let service = settings.service.as_deref().and_then(|service| service.split_once('/'));
+    let key = service.map(|(namespace, name)| ObjectKey::from_parts(ResourceKind::Service, namespace, name));
+    match key.and_then(|key| context.get(&key)).map(|object| &object.body) {
+        Some(Body::Service(service)) => service.addresses.clone(),
+        _ => settings.addresses.clone(),
+    }
+}

@@ -1,0 +1,58 @@
+//! Hostnames of listeners and routes: exact names, wildcards for one or more labels, and the empty
+//! text for all hosts (Gateway API, Hostname).
+
+use std::collections::BTreeSet;
+
+/// True if `outer` matches each host that `inner` matches.
+pub fn covers(outer: &str, inner: &str) -> bool {
+    outer.is_empty()
+        || outer == inner
+        || outer.strip_prefix('*').is_some_and(|suffix| inner.ends_with(suffix))
+}
+
+/// Returns the hostname that matches the hosts that both match, or `None` if there are none.
+pub fn intersect<'h>(one: &'h str, other: &'h str) -> Option<&'h str> {
+    if covers(one, other) { Some(other) } else { covers(other, one).then_some(one) }
+}
+
+/// Returns the sorted hosts of a route with these `hostnames` on listeners with these hostnames. An
+/// empty list stands for all hosts, and `None` for no host.
+pub fn route_hosts(hostnames: &[String], listeners: &[&str]) -> Option<Vec<String>> {
+    let own = hostnames.iter().map(String::as_str).chain(hostnames.is_empty().then_some(""));
+    let common = own.flat_map(|own| listeners.iter().filter_map(move |listener| intersect(own, listener)));
+    let hosts: BTreeSet<&str> = common.collect();
+    match hosts.first() {
+        None => None,
+        Some(&"") => Some(Vec::new()),
+        Some(_) => Some(hosts.into_iter().map(str::to_owned).collect()),
+    }
+}
+
+/// True for a DNS name in lower case, or a wildcard. An IP address is no hostname.
+pub(crate) fn is_valid(hostname: &str) -> bool {
+    let is_label = |label: &str| {
+        let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+        (1..=63).contains(&label.len()) && label.bytes().all(is_allowed) && label.trim_matches('-') == label
+    };
+    let name = hostname.strip_prefix("*.").unwrap_or(hostname);
+    hostname.len() <= 253 && name.split('.').all(is_label) && name.parse::<std::net::Ipv4Addr>().is_err()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_more_specific_hostname_is_the_intersection() {
+        for (one, other, common) in [
+            ("", "a.example", Some("a.example")),
+            ("*.example", "a.b.example", Some("a.b.example")),
+            ("*.example", "*.b.example", Some("*.b.example")),
+            ("*.example", "example", None),
+            ("*.b.example", "ab.example", None),
+            ("a.example", "b.example", None),
+        ] {
+            assert_eq!((intersect(one, other), intersect(other, one)), (common, common));
+        }
+    }
+}

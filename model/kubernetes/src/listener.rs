@@ -1,0 +1,161 @@
+//! A listener of a Gateway: its validation, the routes that it allows, and its status.
+
+use model::{registry::GatewayPorts, route::Listener as NodeListener};
+use serde_json::{Value, json};
+
+use crate::{
+    context::Context,
+    hostname,
+    key::{GATEWAY_GROUP, ObjectKey, ResourceKind},
+    objects::Body,
+    spec::{GatewaySpec, ListenerSpec, Reference, Selector},
+    status::{Fault, condition},
+};
+
+/// The label that Kubernetes gives to each namespace.
+const NAME_LABEL: &str = "kubernetes.io/metadata.name";
+
+#[derive(PartialEq, Eq)]
+pub(crate) struct Listener {
+    pub(crate) gateway: ObjectKey,
+    pub(crate) spec: ListenerSpec,
+    /// The kinds of routes that may attach.
+    kinds: Vec<ResourceKind>,
+    /// The listener of the nodes at which this listener owns its hostname, if it does.
+    pub(crate) owns: Option<NodeListener>,
+    /// Why the listener is not accepted.
+    pub(crate) refusal: Option<Fault>,
+    pub(crate) kinds_fault: Option<Fault>,
+    pub(crate) certificate_fault: Option<Fault>,
+}
+
+impl Listener {
+    /// Validates a listener alone. It owns its hostname unless a conflict is found later.
+    pub(crate) fn new(
+        key: &ObjectKey,
+        gateway: &GatewaySpec,
+        spec: &ListenerSpec,
+        ports: GatewayPorts,
+    ) -> Self {
+        let supported: &[ResourceKind] = match spec.protocol.as_str() {
+            "HTTP" | "HTTPS" => &[ResourceKind::HttpRoute, ResourceKind::GrpcRoute],
+            "TLS" if is_passthrough(spec) => &[ResourceKind::TlsRoute],
+            _ => &[],
+        };
+        let named = &spec.allowed_routes.kinds;
+        let names = |entry: &Reference, kind: &ResourceKind| entry.is_to(GATEWAY_GROUP, kind.kind());
+        let kinds =
+            supported.iter().filter(|kind| named.is_empty() || named.iter().any(|entry| names(entry, kind)));
+        let unknown = named.iter().find(|entry| !supported.iter().any(|kind| names(entry, kind)));
+        let kinds_fault = unknown.map(|entry| {
+            let kind = entry.kind.as_deref().unwrap_or_default();
+            Fault::new("InvalidRouteKinds", format!("the kind {kind} is not supported on this listener"))
+        });
+        let place = node_listener(spec, ports);
+        // Serving without the requested validation would let all clients in.
+        let validates_clients = !gateway.tls["frontend"].is_null() || !spec.tls.frontend_validation.is_null();
+        let unsupported = (spec.protocol == "HTTPS" && validates_clients).then(|| {
+            Fault::new("UnsupportedValue", "the validation of client certificates is not supported")
+        });
+        Self {
+            gateway: key.clone(),
+            spec: spec.clone(),
+            kinds: kinds.copied().collect(),
+            owns: place.as_ref().ok().copied(),
+            refusal: place.err().or(unsupported),
+            kinds_fault,
+            certificate_fault: None,
+        }
+    }
+
+    /// Returns why the listener serves no routes, or `None` if it serves them.
+    pub(crate) fn outage(&self) -> Option<Fault> {
+        let fault = self.refusal.as_ref().or(self.certificate_fault.as_ref())?;
+        Some(Fault::new("Invalid", format!("listener {}: {}", self.spec.name, fault.message)))
+    }
+
+    /// True if `allowedRoutes` admits the kind and the namespace of a route.
+    pub(crate) fn allows(&self, context: &mut Context<'_>, route: &ObjectKey) -> bool {
+        let namespaces = &self.spec.allowed_routes.namespaces;
+        self.kinds.contains(&route.kind)
+            && match (namespaces.from.as_deref().unwrap_or("Same"), &namespaces.selector) {
+                ("All", _) => true,
+                ("Same", _) => route.namespace == self.gateway.namespace,
+                ("Selector", Some(selector)) => selects(context, selector, &route.namespace),
+                _ => false,
+            }
+    }
+
+    pub(crate) fn status(&self, attached_routes: usize) -> Value {
+        let conflicted = match self.refusal.as_ref().filter(|fault| fault.reason == "HostnameConflict") {
+            Some(conflict) => conflict.condition("Conflicted", true),
+            None => Fault::new("NoConflicts", "").condition("Conflicted", false),
+        };
+        let conditions = [
+            condition("Accepted", self.refusal.as_ref()),
+            condition("ResolvedRefs", self.certificate_fault.as_ref().or(self.kinds_fault.as_ref())),
+            conflicted,
+            condition("Programmed", self.outage().as_ref()),
+        ];
+        let kinds: Value =
+            self.kinds.iter().map(|kind| json!({"group": GATEWAY_GROUP, "kind": kind.kind()})).collect();
+        json!({"name": self.spec.name, "supportedKinds": kinds, "attachedRoutes": attached_routes, "conditions": conditions})
+    }
+}
+
+fn is_passthrough(spec: &ListenerSpec) -> bool {
+    spec.tls.mode.as_deref() == Some("Passthrough")
+}
+
+/// Returns the listener of the nodes at which the requests of a Gateway's listener arrive.
+fn node_listener(spec: &ListenerSpec, ports: GatewayPorts) -> Result<NodeListener, Fault> {
+    let protocol = spec.protocol.as_str();
+    let (listener, port) = match (protocol, is_passthrough(spec)) {
+        ("HTTP", _) => (NodeListener::Proxy, ports.proxy),
+        ("HTTPS", false) | ("TLS", true) => (NodeListener::ProxyTls, ports.proxy_tls),
+        ("HTTPS" | "TLS", _) => {
+            return Err(Fault::new(
+                "UnsupportedValue",
+                "tls.mode must be Terminate for HTTPS, and Passthrough for TLS",
+            ));
+        }
+        _ => {
+            let message = format!("the protocol {protocol} is not supported: use HTTP, HTTPS or TLS");
+            return Err(Fault::new("UnsupportedProtocol", message));
+        }
+    };
+    if spec.port != port {
+        let message =
+            format!("the port for {protocol} must be {port}, as in gateway_api.ports of the registry");
+        return Err(Fault::new("PortUnavailable", message));
+    }
+    if !spec.hostname.is_empty() && !hostname::is_valid(&spec.hostname) {
+        return Err(Fault::new(
+            "UnsupportedValue",
+            format!("{:?} is not a DNS name or a wildcard", spec.hostname),
+        ));
+    }
+    Ok(listener)
+}
+
+/// True if a label selector selects a namespace. Of an unknown namespace, only the name can fit.
+fn selects(context: &mut Context<'_>, selector: &Selector, namespace: &str) -> bool {
+    let object = context.get(&ObjectKey::from_parts(ResourceKind::Namespace, "", namespace));
+    let label = |key: &str| match object.map(|object| &object.body) {
+        _ if key == NAME_LABEL => Some(namespace),
+        Some(Body::Labels(labels)) => labels.get(key).map(String::as_str),
+        _ => None,
+    };
+    selector.match_labels.iter().all(|(key, value)| label(key) == Some(value.as_str()))
+        && selector.match_expressions.iter().all(|expression| {
+            let value = label(&expression.key);
+            let is_listed = expression.values.iter().any(|listed| Some(listed.as_str()) == value);
+            match expression.operator.as_str() {
+                "In" => is_listed,
+                "Exists" => value.is_some(),
+                "NotIn" => !is_listed && (object.is_some() || value.is_some()),
+                "DoesNotExist" => value.is_none() && object.is_some(),
+                _ => false,
+            }
+        })
+}

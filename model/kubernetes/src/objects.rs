@@ -1,0 +1,144 @@
+//! The Kubernetes objects of one cluster, reduced to the fields that the translation reads.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use imbl::{OrdMap, ordmap::DiffItem};
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::{Value, json};
+
+use crate::{
+    key::{ObjectKey, ResourceKind},
+    spec::{ClassSpec, GatewaySpec, GrantSpec, RouteSpec, ServiceSpec, TlsPolicySpec},
+};
+
+/// The input of the translation. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Objects(OrdMap<ObjectKey, Arc<Object>>);
+
+#[derive(PartialEq, Eq)]
+pub(crate) struct Object {
+    pub(crate) version: Version,
+    pub(crate) created_s: u64,
+    /// Why the `spec` is unreadable. The body then only says whom the object concerns.
+    pub(crate) error: Option<String>,
+    pub(crate) body: Body,
+}
+
+/// Identifies the `spec` that a status describes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Version {
+    /// An object that was deleted and created again needs its status again.
+    uid: String,
+    pub(crate) generation: u64,
+}
+
+#[derive(PartialEq, Eq)]
+pub(crate) enum Body {
+    Class(ClassSpec),
+    Gateway(GatewaySpec),
+    Route(RouteSpec),
+    Grant(GrantSpec),
+    TlsPolicy(TlsPolicySpec),
+    Service(ServiceSpec),
+    Secret { chain: String, key: String },
+    CaCertificates(String),
+    Labels(BTreeMap<String, String>),
+}
+
+impl Objects {
+    /// Adds or replaces an object. Returns true if a field that the translation reads has changed.
+    pub fn put(&mut self, key: ObjectKey, object: &Value) -> bool {
+        let Some(object) = Object::read(key.kind, object) else { return self.remove(&key) };
+        let is_changed = self.get(&key) != Some(&object);
+        if is_changed {
+            self.0.insert(key, Arc::new(object));
+        }
+        is_changed
+    }
+
+    /// Removes an object. Returns true if it was stored.
+    pub fn remove(&mut self, key: &ObjectKey) -> bool {
+        self.0.remove(key).is_some()
+    }
+
+    pub(crate) fn get(&self, key: &ObjectKey) -> Option<&Object> {
+        self.0.get(key).map(|object| &**object)
+    }
+
+    /// Returns the objects of a scope, oldest first. A scope is a key without a name. Without a
+    /// namespace, it stands for all namespaces.
+    pub(crate) fn list(&self, scope: &ObjectKey) -> Vec<(&ObjectKey, &Object)> {
+        let is_inside = |key: &ObjectKey| {
+            key.kind == scope.kind && (scope.namespace.is_empty() || key.namespace == scope.namespace)
+        };
+        let inside = self.0.range(scope.clone()..).take_while(|(key, _)| is_inside(key));
+        let mut objects: Vec<_> = inside.map(|(key, object)| (key, &**object)).collect();
+        objects.sort_by_key(|(_, object)| object.created_s);
+        objects
+    }
+
+    /// Returns the keys of the objects that differ from `before`, and the scopes that contain them.
+    pub(crate) fn changes_since(&self, before: &Self) -> BTreeSet<ObjectKey> {
+        let mut changes = BTreeSet::new();
+        for item in before.0.diff(&self.0) {
+            let (DiffItem::Add(key, _) | DiffItem::Remove(key, _) | DiffItem::Update { new: (key, _), .. }) =
+                item;
+            let scope = |namespace: &str| ObjectKey::from_parts(key.kind, namespace, "");
+            changes.extend([key.clone(), scope(&key.namespace), scope("")]);
+        }
+        changes
+    }
+}
+
+impl Object {
+    /// Returns `None` for a Secret or ConfigMap without certificates.
+    fn read(kind: ResourceKind, object: &Value) -> Option<Self> {
+        let (metadata, spec, data) = (&object["metadata"], &object["spec"], &object["data"]);
+        let mut error = None;
+        let body = match kind {
+            ResourceKind::GatewayClass => Body::Class(read_spec(spec, "controllerName", &mut error)),
+            ResourceKind::Gateway => Body::Gateway(read_spec(spec, "gatewayClassName", &mut error)),
+            ResourceKind::HttpRoute | ResourceKind::GrpcRoute | ResourceKind::TlsRoute => {
+                Body::Route(read_spec(spec, "parentRefs", &mut error))
+            }
+            ResourceKind::ReferenceGrant => Body::Grant(read_spec(spec, "from", &mut error)),
+            ResourceKind::BackendTlsPolicy => Body::TlsPolicy(read_spec(spec, "targetRefs", &mut error)),
+            ResourceKind::Service => {
+                let ingress = object["status"]["loadBalancer"]["ingress"].as_array().into_iter().flatten();
+                let addresses =
+                    ingress.filter_map(|entry| entry["ip"].as_str().or(entry["hostname"].as_str()));
+                let addresses = addresses.map(str::to_owned).collect();
+                Body::Service(ServiceSpec { addresses, ..read_spec(spec, "type", &mut error) })
+            }
+            ResourceKind::Secret => {
+                Body::Secret { chain: decode(&data["tls.crt"])?, key: decode(&data["tls.key"])? }
+            }
+            ResourceKind::ConfigMap => Body::CaCertificates(data["ca.crt"].as_str()?.to_owned()),
+            ResourceKind::Namespace => {
+                Body::Labels(BTreeMap::deserialize(&metadata["labels"]).unwrap_or_default())
+            }
+        };
+        let created =
+            metadata["creationTimestamp"].as_str().and_then(|text| text.parse::<jiff::Timestamp>().ok());
+        let created_s = created.and_then(|time| u64::try_from(time.as_second()).ok()).unwrap_or(0);
+        let uid = metadata["uid"].as_str().unwrap_or_default().to_owned();
+        let version = Version { uid, generation: metadata["generation"].as_u64().unwrap_or(1) };
+        Some(Self { version, created_s, error, body })
+    }
+}
+
+/// Parses a `spec`. If that fails, it sets `error`, and parses only the field `essential`.
+fn read_spec<T: DeserializeOwned + Default>(spec: &Value, essential: &str, error: &mut Option<String>) -> T {
+    T::deserialize(spec).unwrap_or_else(|cause| {
+        *error = Some(format!("the spec is unreadable: {cause}"));
+        serde_json::from_value(json!({essential: spec[essential]})).unwrap_or_default()
+    })
+}
+
+fn decode(base64: &Value) -> Option<String> {
+    String::from_utf8(STANDARD.decode(base64.as_str()?).ok()?).ok()
+}

@@ -1,0 +1,189 @@
+//! Translates an HTTPRoute, GRPCRoute or TLSRoute to one route for each rule, and to its status.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use model::{Kind, Name, controller::KubernetesOrigin, route::PROXY_TLS};
+use serde_json::{Value, json};
+
+use crate::{
+    attachment::{self, Parent, Placement},
+    backend::Resolver,
+    context::{Checked, Context},
+    gateway::Gateways,
+    key::{ObjectKey, ResourceKind},
+    listener::Listener,
+    objects::{Body, Object},
+    rule,
+    status::{Fault, PARENTS, Status, condition},
+};
+
+const UNSUPPORTED: &str = "UnsupportedValue";
+
+/// The result for one route of Kubernetes.
+#[derive(Default)]
+pub(crate) struct TranslatedRoute {
+    pub(crate) objects: Vec<Checked>,
+    pub(crate) status: Arc<Status>,
+    /// The indexes of the listeners that have accepted the route.
+    pub(crate) listeners: BTreeSet<usize>,
+    /// The BackendTLSPolicies of the route's Services.
+    pub(crate) tls_policies: BTreeSet<ObjectKey>,
+}
+
+/// The faults of a route that are the same for all of its parents.
+#[derive(Default)]
+struct Faults {
+    /// Set if no rule is valid.
+    refusal: Option<Fault>,
+    /// Set if only some rules are valid.
+    partial: Option<Fault>,
+    unresolved: Option<Fault>,
+}
+
+pub(crate) fn translate(context: &mut Context<'_>, gateways: &Gateways, key: &ObjectKey) -> TranslatedRoute {
+    let mut route = TranslatedRoute::default();
+    let Some(object @ Object { body: Body::Route(spec), .. }) = context.get(key) else { return route };
+    let parents = attachment::parents(context, gateways, key, spec);
+    route.listeners = parents.iter().flat_map(|parent| parent.listeners.iter().flatten().copied()).collect();
+    let faults = if let Some(error) = &object.error {
+        Faults { refusal: Some(Fault::new(UNSUPPORTED, error)), ..Faults::default() }
+    } else if parents.is_empty() {
+        Faults::default()
+    } else {
+        // The default of the CRD: one rule for all requests, without a backend.
+        let default = Vec::from_iter((key.kind == ResourceKind::HttpRoute).then(|| json!({})));
+        let placement = Placement::new(&gateways.listeners, &route.listeners, &spec.hostnames);
+        let rules = spec.rules.as_ref().unwrap_or(&default);
+        route.add_rules(context, key, object.created_s, rules, placement.as_ref())
+    };
+    if faults.refusal.is_some() {
+        route.listeners.clear();
+    }
+    let entries = parents
+        .iter()
+        .map(|parent| (parent.reference.clone(), faults.conditions(parent, &gateways.listeners)));
+    route.status =
+        Arc::new(Status::shared(&object.version, &PARENTS, &context.settings.controller, entries.collect()));
+    route
+}
+
+impl TranslatedRoute {
+    /// Translates the rules. Without a placement, they generate nothing, but still have a status.
+    fn add_rules(
+        &mut self,
+        context: &mut Context<'_>,
+        key: &ObjectKey,
+        created_s: u64,
+        rules: &[Value],
+        placement: Option<&Placement>,
+    ) -> Faults {
+        let (name, tls_policies) = (Name::min(), BTreeSet::new());
+        let mut resolver =
+            Resolver { context, route: key, name, drafts: Vec::new(), unresolved: None, tls_policies };
+        let (kind, name) = (key.kind.kind(), format!("{}/{}", key.namespace, key.name));
+        let protocol = kind.trim_end_matches("Route").to_ascii_lowercase();
+        let mut errors = Vec::new();
+        for (number, rule) in (0..u16::MAX).zip(rules) {
+            resolver.name =
+                resolver.context.name(&key.namespace, &format!("{}.{protocol}-{number}", key.name));
+            resolver.drafts.clear();
+            let action = rule::action(key.kind, rule, &mut resolver);
+            let Some(placement) = placement else { continue };
+            let listeners = placement.listeners.clone();
+            let origin = KubernetesOrigin {
+                kind: kind.to_owned(),
+                name: name.clone(),
+                created_s,
+                rule: number,
+                listeners,
+            };
+            let base = json!({"hosts": placement.hosts, "kubernetes": origin});
+            if let Err(error) = self.add_rule(&mut resolver, rule, base, action) {
+                errors.push(format!("Rule {number}: {error}"));
+            }
+        }
+        self.tls_policies = resolver.tls_policies;
+        let mut faults = Faults { unresolved: resolver.unresolved, ..Faults::default() };
+        if errors.len() == rules.len() {
+            let message =
+                if rules.is_empty() { "the route has no rules".to_owned() } else { errors.join(". ") };
+            faults.refusal = Some(Fault::new(UNSUPPORTED, message));
+        } else if !errors.is_empty() {
+            // The Gateway API requires the message to begin with "Dropped Rule".
+            faults.partial = Some(Fault::new(UNSUPPORTED, format!("Dropped {}", errors.join(". "))));
+        }
+        faults
+    }
+
+    /// Adds the objects of a rule. An invalid rule refuses its requests, so that no other route gets
+    /// them. If its match is invalid, it is left out.
+    fn add_rule(
+        &mut self,
+        resolver: &mut Resolver<'_, '_>,
+        rule: &Value,
+        mut base: Value,
+        action: Result<Value, String>,
+    ) -> Result<(), String> {
+        let kind = resolver.route.kind;
+        if kind == ResourceKind::TlsRoute {
+            base["listeners"] = json!([PROXY_TLS]);
+        } else {
+            base["match"] = rule::matches(kind, rule)?.into();
+        }
+        let result = action.and_then(|action| self.add_route(resolver, base.clone(), action));
+        if result.is_err() {
+            resolver.drafts.clear();
+            let refusal = rule::refusal(kind, resolver);
+            self.add_route(resolver, base, refusal)?;
+        }
+        result
+    }
+
+    fn add_route(
+        &mut self,
+        resolver: &mut Resolver<'_, '_>,
+        mut route: Value,
+        action: Value,
+    ) -> Result<(), String> {
+        for (field, value) in action.as_object().into_iter().flatten() {
+            route[field] = value.clone();
+        }
+        let mut drafts = std::mem::take(&mut resolver.drafts);
+        // A rule that answers by itself has resolved its references only for the status.
+        drafts.retain(|(kind, name, _)| mentions(&action, *kind, name));
+        let kind = if resolver.route.kind == ResourceKind::TlsRoute { Kind::TcpRoute } else { Kind::Route };
+        drafts.push((kind, resolver.name.clone(), route));
+        self.objects.extend(resolver.context.check(resolver.route, &drafts)?);
+        Ok(())
+    }
+}
+
+/// True if the fields of a route name an upstream or policy.
+fn mentions(action: &Value, kind: Kind, name: &Name) -> bool {
+    let list = |field: &str| action[field].as_array().into_iter().flatten();
+    if kind == Kind::Policy {
+        return list("policies").any(|policy| policy == name.as_str());
+    }
+    list("upstreams").chain(list("mirror")).chain([action]).any(|entry| entry["upstream"] == name.as_str())
+}
+
+impl Faults {
+    fn conditions(&self, parent: &Parent, listeners: &[Listener]) -> Vec<Value> {
+        let refusal = parent.listeners.as_ref().err().or(self.refusal.as_ref());
+        let outage = match refusal {
+            Some(refusal) => Some(Fault::new("Invalid", &refusal.message)),
+            None => {
+                let outages = parent.listeners.iter().flatten().map(|at| listeners[*at].outage());
+                outages.reduce(Option::and).flatten()
+            }
+        };
+        let mut conditions = vec![
+            condition("Accepted", refusal),
+            condition("ResolvedRefs", self.unresolved.as_ref()),
+            condition("Programmed", outage.as_ref()),
+        ];
+        let partial = self.partial.as_ref().filter(|_| refusal.is_none());
+        conditions.extend(partial.map(|fault| fault.condition("PartiallyInvalid", true)));
+        conditions
+    }
+}

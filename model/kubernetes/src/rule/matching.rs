@@ -1,0 +1,102 @@
+//! Translates the `matches` of a rule.
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::key::ResourceKind;
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Match {
+    path: Option<Comparison>,
+    method: Option<Method>,
+    headers: Vec<Comparison>,
+    query_params: Vec<Comparison>,
+}
+
+/// The condition for a path, a header or a query parameter.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Comparison {
+    #[serde(rename = "type")]
+    kind: Option<String>,
+    name: String,
+    value: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Method {
+    Http(String),
+    Grpc {
+        #[serde(rename = "type")]
+        kind: Option<String>,
+        service: Option<String>,
+        method: Option<String>,
+    },
+}
+
+/// Returns the entries of `match` for a rule of an HTTPRoute or GRPCRoute. There is at least one.
+///
+/// # Errors
+///
+/// Fails if a match is unreadable, or has an unknown type.
+pub fn matches(kind: ResourceKind, rule: &Value) -> Result<Vec<Value>, String> {
+    let rule = rule.as_object().ok_or("the rule is not an object")?;
+    let parsed = Option::<Vec<Match>>::deserialize(rule.get("matches").unwrap_or(&Value::Null));
+    let mut matches = parsed.map_err(|error| format!("a match is unreadable: {error}"))?.unwrap_or_default();
+    if matches.is_empty() {
+        matches.push(Match::default());
+    }
+    matches.iter().map(|matching| translate(kind, matching)).collect()
+}
+
+fn translate(kind: ResourceKind, matching: &Match) -> Result<Value, String> {
+    let mut result = json!({"path": {"prefix": "/"}});
+    if let Some(path) = &matching.path {
+        let field = comparison(path.kind.as_deref().unwrap_or("PathPrefix"))?;
+        result["path"] = json!({field: path.value.as_deref().unwrap_or("/")});
+    }
+    match (&matching.method, kind) {
+        (None, _) => {}
+        (Some(Method::Http(method)), ResourceKind::HttpRoute) => result["methods"] = json!([method]),
+        (Some(Method::Grpc { kind, service, method }), ResourceKind::GrpcRoute) => {
+            result["path"] =
+                grpc_path(kind.as_deref().unwrap_or("Exact"), service.as_deref(), method.as_deref())?;
+        }
+        _ => return Err("the method of a match does not fit the kind of the route".to_owned()),
+    }
+    for (field, values) in [("headers", &matching.headers), ("query", &matching.query_params)] {
+        // Of entries with the same name, the first counts.
+        for entry in values.iter().rev() {
+            let name = if field == "headers" { entry.name.to_ascii_lowercase() } else { entry.name.clone() };
+            let operator = comparison(entry.kind.as_deref().unwrap_or("Exact"))?;
+            result[field][name] = json!({operator: entry.value});
+        }
+    }
+    Ok(result)
+}
+
+fn comparison(kind: &str) -> Result<&'static str, String> {
+    match kind {
+        "Exact" => Ok("exact"),
+        "PathPrefix" => Ok("prefix"),
+        "RegularExpression" => Ok("regex"),
+        _ => Err(format!("matches of the type {kind} are not supported")),
+    }
+}
+
+fn grpc_path(kind: &str, service: Option<&str>, method: Option<&str>) -> Result<Value, String> {
+    if comparison(kind)? == "regex" {
+        // Each part must match completely, and an anchor inside the path would never match.
+        let part = |regex: Option<&str>| {
+            regex.unwrap_or("[^/]+").trim_start_matches('^').trim_end_matches('$').to_owned()
+        };
+        return Ok(json!({"regex": format!("/(?:{})/(?:{})", part(service), part(method))}));
+    }
+    Ok(match (service.map(|service| service.trim_start_matches('.')), method) {
+        (Some(service), Some(method)) => json!({"exact": format!("/{service}/{method}")}),
+        (None, Some(method)) => json!({"template": format!("/{{service}}/{method}")}),
+        (service, None) => json!({"prefix": format!("/{}", service.unwrap_or_default())}),
+    })
+}

@@ -1,0 +1,175 @@
+//! The status of Kubernetes objects, and its merge with the status that an object already has.
+
+use serde_json::{Value, json};
+
+use crate::objects::Version;
+
+const MESSAGE_CHARS_MAX: usize = 2_000;
+/// The types of conditions that the controller writes. It keeps all others.
+const OWN_TYPES: [&str; 5] = ["Accepted", "Programmed", "ResolvedRefs", "Conflicted", "PartiallyInvalid"];
+
+/// Why a condition reports a failure.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Fault {
+    pub(crate) reason: &'static str,
+    pub(crate) message: String,
+}
+
+impl Fault {
+    pub(crate) fn new(reason: &'static str, message: impl Into<String>) -> Self {
+        Self { reason, message: message.into() }
+    }
+
+    /// Returns a condition with this reason and message.
+    pub(crate) fn condition(&self, kind: &str, is_true: bool) -> Value {
+        let message: String = self.message.chars().take(MESSAGE_CHARS_MAX).collect();
+        let status = if is_true { "True" } else { "False" };
+        json!({"type": kind, "status": status, "reason": self.reason, "message": message})
+    }
+}
+
+/// Returns a condition that is true unless there is a fault.
+pub(crate) fn condition(kind: &'static str, fault: Option<&Fault>) -> Value {
+    fault.unwrap_or(&Fault::new(kind, "")).condition(kind, fault.is_none())
+}
+
+/// A list in a status in which each controller has its own entries.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct SharedList {
+    field: &'static str,
+    /// The field that identifies an entry.
+    reference: &'static str,
+    entries_max: usize,
+}
+
+pub(crate) const PARENTS: SharedList =
+    SharedList { field: "parents", reference: "parentRef", entries_max: 32 };
+pub(crate) const ANCESTORS: SharedList =
+    SharedList { field: "ancestors", reference: "ancestorRef", entries_max: 16 };
+
+/// The status that an object has once all members serve the config of its translation.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Status {
+    version: Version,
+    /// The fields of the status, or the controller's entries of the shared list. Conditions have no
+    /// generation and no time yet.
+    wanted: Value,
+    /// For a route or policy: its list, and the name of the controller.
+    shared: Option<(&'static SharedList, String)>,
+}
+
+impl Status {
+    /// Creates the status of a GatewayClass or Gateway.
+    pub(crate) fn new(version: &Version, wanted: Value) -> Self {
+        Self { version: version.clone(), wanted, shared: None }
+    }
+
+    /// Creates the status of a route or policy from references to Gateways, each with its conditions.
+    pub(crate) fn shared(
+        version: &Version,
+        list: &'static SharedList,
+        controller: &str,
+        entries: Vec<(Value, Vec<Value>)>,
+    ) -> Self {
+        let field = list.reference;
+        let entries = entries.into_iter().map(|(reference, conditions)| {
+            json!({field: reference, "controllerName": controller, "conditions": conditions})
+        });
+        Self {
+            version: version.clone(),
+            wanted: entries.collect(),
+            shared: Some((list, controller.to_owned())),
+        }
+    }
+
+    /// Returns the new `status` for an object whose `status` is `current`, or `None` if it is equal.
+    /// Keeps the entries of other controllers, and the `lastTransitionTime` of unchanged conditions.
+    ///
+    /// `is_served` says that all members serve the config of this translation. Until then,
+    /// `Programmed` is only true if it already was for this generation. `now` is a time as in RFC 3339.
+    pub fn merge(&self, current: &Value, is_served: bool, now: &str) -> Option<Value> {
+        let stamp = Stamp { generation: self.version.generation, is_served, now };
+        let mut merged = if current.is_object() { current.clone() } else { json!({}) };
+        if let Some((list, controller)) = &self.shared {
+            let entries = self.merge_entries(list, controller, items(&current[list.field]), &stamp);
+            if entries == items(&current[list.field]) {
+                return None;
+            }
+            merged[list.field] = entries.into();
+            return Some(merged);
+        }
+        let mut wanted = stamp.apply(&self.wanted, current);
+        for listener in wanted.get_mut("listeners").and_then(Value::as_array_mut).into_iter().flatten() {
+            let old = items(&current["listeners"]).iter().find(|old| old["name"] == listener["name"]);
+            *listener = stamp.apply(listener, old.unwrap_or(&Value::Null));
+        }
+        for (field, value) in wanted.as_object().into_iter().flatten() {
+            // All fields are lists, and a missing list is empty.
+            if items(value) != items(&current[field]) {
+                merged[field] = value.clone();
+            }
+        }
+        (merged != *current).then_some(merged)
+    }
+
+    /// Entries keep their positions, so that two controllers don't reorder the list forever.
+    fn merge_entries(
+        &self,
+        list: &SharedList,
+        controller: &str,
+        current: &[Value],
+        stamp: &Stamp<'_>,
+    ) -> Vec<Value> {
+        let mut missing: Vec<&Value> = items(&self.wanted).iter().collect();
+        let mut entries = Vec::new();
+        for old in current {
+            if old["controllerName"] != controller {
+                entries.push(old.clone());
+            } else if let Some(at) = missing.iter().position(|new| new[list.reference] == old[list.reference])
+            {
+                entries.push(stamp.apply(missing.remove(at), old));
+            }
+        }
+        let room = list.entries_max.saturating_sub(entries.len());
+        entries.extend(missing.into_iter().take(room).map(|new| stamp.apply(new, &Value::Null)));
+        entries
+    }
+}
+
+/// Completes conditions.
+struct Stamp<'n> {
+    generation: u64,
+    is_served: bool,
+    now: &'n str,
+}
+
+impl Stamp<'_> {
+    /// Returns `wanted` with complete `conditions`. `current` is the object that it replaces.
+    fn apply(&self, wanted: &Value, current: &Value) -> Value {
+        let current = items(&current["conditions"]);
+        let own = items(&wanted["conditions"]).iter().map(|new| {
+            self.complete(new, current.iter().find(|old| old["type"] == new["type"]).unwrap_or(&Value::Null))
+        });
+        let foreign = current.iter().filter(|old| OWN_TYPES.iter().all(|kind| old["type"] != *kind));
+        let mut stamped = wanted.clone();
+        stamped["conditions"] = own.chain(foreign.cloned()).collect();
+        stamped
+    }
+
+    fn complete(&self, wanted: &Value, old: &Value) -> Value {
+        let was_true = old["status"] == "True" && old["observedGeneration"] == self.generation;
+        let mut new = wanted.clone();
+        if new["type"] == "Programmed" && new["status"] == "True" && !self.is_served && !was_true {
+            new = Fault::new("Pending", "not all nodes serve this generation yet")
+                .condition("Programmed", false);
+        }
+        let since = old["lastTransitionTime"].as_str().filter(|_| old["status"] == new["status"]);
+        new["lastTransitionTime"] = since.unwrap_or(self.now).into();
+        new["observedGeneration"] = self.generation.into();
+        new
+    }
+}
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
+}

@@ -1,0 +1,103 @@
+//! Translates BackendTLSPolicies to the `tls` settings of upstreams.
+
+use model::Kind;
+use serde_json::{Value, json};
+
+use crate::{
+    context::Context,
+    key::{ObjectKey, ResourceKind},
+    objects::{Body, Object, Version},
+    spec::{Reference, TlsPolicySpec},
+    status::{Fault, condition},
+};
+
+const INVALID_CA: &str = "InvalidCACertificateRef";
+
+/// Returns the policies that name a Service, oldest first. Each has the name of its port, or `None`
+/// for all ports.
+pub(crate) fn for_service<'c>(
+    context: &mut Context<'c>,
+    service: &ObjectKey,
+) -> Vec<(&'c ObjectKey, Option<&'c str>)> {
+    let mut policies = Vec::new();
+    for (key, object) in context.list(ResourceKind::BackendTlsPolicy, &service.namespace) {
+        let Body::TlsPolicy(spec) = &object.body else { continue };
+        let targets = spec
+            .target_refs
+            .iter()
+            .filter(|target| target.is_to("", "Service") && target.name == service.name);
+        policies.extend(targets.map(|target| (key, target.section_name.as_deref())));
+    }
+    policies
+}
+
+/// Returns the checked `tls` of an upstream, or why the policy is invalid.
+pub(crate) fn settings(context: &mut Context<'_>, key: &ObjectKey) -> Result<Value, Fault> {
+    let validation = match context.get(key) {
+        Some(Object { error: None, body: Body::TlsPolicy(spec), .. }) => &spec.validation,
+        _ => return Err(Fault::new("Invalid", "the spec is unreadable")),
+    };
+    let references = validation.ca_certificate_refs.iter();
+    let authorities: Vec<&str> =
+        references.map(|reference| read_ca(context, key, reference)).collect::<Result<_, _>>()?;
+    let names =
+        validation.subject_alt_names.iter().map(|name| name.get("hostname").unwrap_or(&name["uri"]).clone());
+    let mut tls = json!({"sni": validation.hostname, "names": Value::from_iter(names)});
+    // The settings are checked without and with the CAs, because the status must name the cause.
+    check(context, key, &tls).map_err(|message| Fault::new("Invalid", message))?;
+    if !authorities.is_empty() {
+        tls["ca"] = authorities.join("\n").into();
+        check(context, key, &tls).map_err(|message| Fault::new(INVALID_CA, message))?;
+    } else if validation.well_known_ca_certificates != "System" {
+        return Err(Fault::new("Invalid", "set caCertificateRefs, or wellKnownCACertificates: System"));
+    }
+    Ok(tls)
+}
+
+fn check(context: &mut Context<'_>, key: &ObjectKey, tls: &Value) -> Result<(), String> {
+    let upstream = json!({"targets": [{"address": "192.0.2.1:443"}], "tls": tls});
+    let name = context.name(&key.namespace, &key.name);
+    context.check(key, &[(Kind::Upstream, name, upstream)]).map(drop)
+}
+
+fn read_ca<'c>(
+    context: &mut Context<'c>,
+    policy: &ObjectKey,
+    reference: &Reference,
+) -> Result<&'c str, Fault> {
+    if !reference.is_to("", "ConfigMap") {
+        return Err(Fault::new("InvalidKind", format!("the CA {} must be a ConfigMap", reference.name)));
+    }
+    let key = ObjectKey::from_parts(ResourceKind::ConfigMap, &policy.namespace, &reference.name);
+    match context.get(&key).map(|object| &object.body) {
+        Some(Body::CaCertificates(pem)) => Ok(pem),
+        _ => Err(Fault::new(INVALID_CA, format!("there is no {key} with the key ca.crt"))),
+    }
+}
+
+/// Returns the version of a policy, and the conditions that it has for each of its Gateways.
+pub(crate) fn conditions(context: &mut Context<'_>, key: &ObjectKey) -> (Version, Vec<Value>) {
+    let Some(Object { version, body: Body::TlsPolicy(spec), .. }) = context.get(key) else {
+        return Default::default();
+    };
+    let (refusal, unresolved) = match settings(context, key) {
+        Ok(_) => (None, None),
+        Err(fault) if fault.reason == "Invalid" => (Some(fault), None),
+        Err(fault) => (Some(Fault::new("NoValidCACertificate", &fault.message)), Some(fault)),
+    };
+    let refusal = conflict(context, key, spec).or(refusal);
+    (
+        version.clone(),
+        vec![condition("Accepted", refusal.as_ref()), condition("ResolvedRefs", unresolved.as_ref())],
+    )
+}
+
+/// Returns a fault if an older policy has one of this policy's targets.
+fn conflict(context: &mut Context<'_>, key: &ObjectKey, spec: &TlsPolicySpec) -> Option<Fault> {
+    spec.target_refs.iter().filter(|target| target.is_to("", "Service")).find_map(|target| {
+        let service = ObjectKey::from_parts(ResourceKind::Service, &key.namespace, &target.name);
+        let policies = for_service(context, &service);
+        let (oldest, _) = policies.into_iter().find(|(_, port)| *port == target.section_name.as_deref())?;
+        (oldest != key).then(|| Fault::new("Conflicted", format!("{oldest} already applies to {service}")))
+    })
+}

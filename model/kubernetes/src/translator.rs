@@ -1,0 +1,203 @@
+//! Runs the steps of the translation whose inputs have changed, and collects the results of all steps.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    sync::Arc,
+};
+
+use model::{Kind, Name, Registry, registry::GatewayApi};
+use serde_json::Value;
+
+use crate::{
+    attachment,
+    context::{Checker, Context, Generated, Trace},
+    gateway::Gateways,
+    key::{ObjectKey, ResourceKind},
+    objects::{Objects, Version},
+    route::{self, TranslatedRoute},
+    spec::Reference,
+    status::{ANCESTORS, Status},
+    tls_policy,
+};
+
+/// The config and the statuses for all objects of a cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Translation {
+    /// True if a GatewayClass names the controller.
+    pub has_class: bool,
+    /// The generated objects. Each has passed the checks.
+    pub objects: BTreeMap<(Kind, Name), Generated>,
+    /// The statuses of the controller's GatewayClasses and Gateways, and of all routes and
+    /// BackendTLSPolicies. An unchanged status keeps its `Arc`.
+    pub statuses: BTreeMap<ObjectKey, Arc<Status>>,
+}
+
+/// Translates the objects of one registry. It remembers results to save time, which never changes the
+/// outcome. Create a new one after the registry or the answers of the [`Checker`] have changed.
+pub struct Translator {
+    registry: Name,
+    settings: GatewayApi,
+    /// The input of the last translation.
+    objects: Objects,
+    last: Translation,
+    gateways: Step<Gateways>,
+    routes: BTreeMap<ObjectKey, Step<TranslatedRoute>>,
+    tls_policies: BTreeMap<ObjectKey, Step<(Version, Vec<Value>)>>,
+}
+
+/// The result of a step, and the inputs from which it was computed.
+#[derive(Default)]
+struct Step<T> {
+    result: T,
+    trace: Trace,
+}
+
+/// The inputs of one translation.
+struct Round<'r> {
+    registry: &'r Name,
+    settings: &'r GatewayApi,
+    objects: &'r Objects,
+    checker: &'r dyn Checker,
+    changes: BTreeSet<ObjectKey>,
+}
+
+impl Round<'_> {
+    /// True if a step has never run, or has read something that has changed.
+    fn is_stale<T>(&self, step: &Step<T>) -> bool {
+        step.trace.reads.is_empty() || !step.trace.reads.is_disjoint(&self.changes)
+    }
+
+    /// Runs a step, and returns its previous result.
+    fn run<T>(&self, step: &mut Step<T>, compute: impl FnOnce(&mut Context<'_>) -> T) -> T {
+        let Self { registry, settings, objects, checker, .. } = *self;
+        let last = mem::take(&mut step.trace);
+        let mut context = Context { registry, settings, objects, checker, last, trace: Trace::default() };
+        let result = compute(&mut context);
+        step.trace = context.trace;
+        mem::replace(&mut step.result, result)
+    }
+
+    /// Adds and removes steps, so that each object of these kinds has one. Returns true if such an
+    /// object has changed.
+    fn update_steps<T: Default>(
+        &self,
+        steps: &mut BTreeMap<ObjectKey, Step<T>>,
+        kinds: &[ResourceKind],
+    ) -> bool {
+        let changed = || self.changes.iter().filter(|key| kinds.contains(&key.kind));
+        for key in changed() {
+            if self.objects.get(key).is_some() {
+                steps.entry(key.clone()).or_default();
+            } else {
+                steps.remove(key);
+            }
+        }
+        changed().next().is_some()
+    }
+}
+
+impl Translator {
+    /// Creates the translator for the registry with this name.
+    pub fn new(registry: Name, spec: &Registry) -> Self {
+        Self {
+            registry,
+            settings: spec.gateway_api.clone().unwrap_or_default(),
+            objects: Objects::default(),
+            last: Translation::default(),
+            gateways: Step::default(),
+            routes: BTreeMap::new(),
+            tls_policies: BTreeMap::new(),
+        }
+    }
+
+    /// Translates all objects. Only config objects that have changed are checked.
+    pub fn translate(&mut self, objects: &Objects, checker: &dyn Checker) -> Translation {
+        if self.run_steps(objects, checker) {
+            self.last = self.collect();
+        }
+        self.objects = objects.clone();
+        self.last.clone()
+    }
+
+    /// Returns true if a result may have changed.
+    fn run_steps(&mut self, objects: &Objects, checker: &dyn Checker) -> bool {
+        let changes = objects.changes_since(&self.objects);
+        let round = Round { registry: &self.registry, settings: &self.settings, objects, checker, changes };
+        let mut is_changed = round.update_steps(&mut self.routes, &ResourceKind::ROUTES);
+        is_changed |= round.update_steps(&mut self.tls_policies, &[ResourceKind::BackendTlsPolicy]);
+        let mut has_new_parents = false;
+        if round.is_stale(&self.gateways) {
+            let old = round.run(&mut self.gateways, Gateways::translate);
+            let new = &self.gateways.result;
+            has_new_parents = old.by_key != new.by_key || old.listeners != new.listeners;
+            is_changed = true;
+        }
+        for (key, step) in &mut self.routes {
+            if has_new_parents || round.is_stale(step) {
+                let old = round.run(step, |context| route::translate(context, &self.gateways.result, key));
+                if old.status == step.result.status {
+                    step.result.status = old.status;
+                }
+                is_changed = true;
+            }
+        }
+        for (key, step) in &mut self.tls_policies {
+            if round.is_stale(step) {
+                round.run(step, |context| tls_policy::conditions(context, key));
+                is_changed = true;
+            }
+        }
+        is_changed
+    }
+
+    fn collect(&self) -> Translation {
+        let gateways = &self.gateways.result;
+        let routes = || self.routes.values().map(|step| &step.result);
+        let mut objects = BTreeMap::new();
+        for (key, generated) in routes().flat_map(|route| &route.objects).chain(&gateways.certificates) {
+            objects.entry(key.clone()).or_insert_with(|| generated.clone());
+        }
+        let mut attached = vec![0; gateways.listeners.len()];
+        routes().flat_map(|route| &route.listeners).for_each(|at| attached[*at] += 1);
+        let of_gateways =
+            gateways.by_key.iter().map(|(key, gateway)| (key.clone(), gateways.status(gateway, &attached)));
+        let others = gateways.classes.iter().cloned().chain(of_gateways).chain(self.policy_statuses());
+        let others = others.map(|(key, status)| {
+            let unchanged = self.last.statuses.get(&key).filter(|old| ***old == status).cloned();
+            (key, unchanged.unwrap_or_else(|| Arc::new(status)))
+        });
+        let of_routes = self.routes.iter().map(|(key, step)| (key.clone(), step.result.status.clone()));
+        Translation {
+            has_class: !gateways.classes.is_empty(),
+            objects,
+            statuses: of_routes.chain(others).collect(),
+        }
+    }
+
+    /// A BackendTLSPolicy has a status for each Gateway with a route to one of its Services.
+    fn policy_statuses(&self) -> Vec<(ObjectKey, Status)> {
+        let mut ancestors: BTreeMap<&ObjectKey, BTreeSet<&ObjectKey>> = BTreeMap::new();
+        for route in self.routes.values().map(|step| &step.result) {
+            for policy in &route.tls_policies {
+                let gateways = route.listeners.iter().map(|at| &self.gateways.result.listeners[*at].gateway);
+                ancestors.entry(policy).or_default().extend(gateways);
+            }
+        }
+        let mut statuses = Vec::new();
+        for (key, Step { result: (version, conditions), .. }) in &self.tls_policies {
+            let entries = ancestors.remove(key).into_iter().flatten().map(|gateway| {
+                let (namespace, name) = (Some(gateway.namespace.clone()), gateway.name.clone());
+                (
+                    attachment::status_reference(&Reference { namespace, name, ..Reference::default() }),
+                    conditions.clone(),
+                )
+            });
+            statuses.push((
+                key.clone(),
+                Status::shared(version, &ANCESTORS, &self.settings.controller, entries.collect()),
+            ));
+        }
+        statuses
+    }
+}

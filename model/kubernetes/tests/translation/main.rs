@@ -1,0 +1,9 @@
+//! Tests of the translation, with the checks that `apply` uses.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod cluster;
+mod gateways;
+mod random;
+mod routes;
+mod status;

@@ -1,0 +1,156 @@
+//! Rules, backends and filters.
+
+use std::sync::Arc;
+
+use model::Kind;
+use serde_json::{Value, json};
+
+use crate::cluster::{
+    Cluster, authority, condition, extension, gateway, grant, key, object, orders, passthrough, route,
+    service, set_header, tls_policy,
+};
+
+const UPSTREAM: &str = "k8s.prod.shop.orders.8080";
+
+/// Returns the generated route of a rule, and the status of its parent.
+fn translate(rule: Value) -> (Value, Value) {
+    let (mut cluster, route) = (Cluster::new(), route("shop/a", json!([rule])));
+    let external =
+        object("Service", "shop/external", json!({"type": "ExternalName", "ports": [{"port": 8080}]}));
+    cluster.apply(&[route.clone(), service("other/orders"), external]);
+    assert_eq!(cluster.phalanx.check_all(&cluster.translation), Ok(()));
+    (cluster.generated(Kind::Route, "shop.a.http-0"), cluster.status(&route)["parents"][0].clone())
+}
+
+#[test]
+fn filters_become_fields_of_the_route() {
+    let rewrite = json!({"type": "URLRewrite", "urlRewrite": {"path": {"replacePrefixMatch": ""}}});
+    let redirect = json!({"type": "RequestRedirect", "requestRedirect": {"hostname": "b.example"}});
+    let copies = json!({"backendRef": orders(), "fraction": {"numerator": 1, "denominator": 4}});
+    let mirror = json!({"type": "RequestMirror", "requestMirror": copies});
+    for (filter, field, expected) in [
+        (
+            set_header("X-A", "{request.host}"),
+            "request",
+            json!({"headers": {"set": {"x-a": "{{request.host}}"}}}),
+        ),
+        (rewrite, "request", json!({"path": {"prefix": "/"}})),
+        (redirect, "redirect", json!({"status": 302, "host": "b.example"})),
+        (mirror, "mirror", json!([{"upstream": UPSTREAM, "percent": 25}])),
+        (extension("staff"), "policies", json!(["staff"])),
+        (
+            json!({"type": "CORS", "cors": {"allowOrigins": ["*"]}}),
+            "policies",
+            json!(["k8s.prod.shop.a.http-0"]),
+        ),
+    ] {
+        let (route, parent) = translate(json!({"filters": [filter], "backendRefs": [orders()]}));
+        assert_eq!(route[field], expected, "{parent}");
+        assert_eq!(condition(&parent, "Programmed"), "True Programmed");
+    }
+}
+
+#[test]
+fn the_share_of_a_bad_backend_gets_500() {
+    for (backend, reason) in [
+        (json!({"name": "missing", "port": 8080}), "BackendNotFound"),
+        (json!({"name": "orders", "port": 1}), "BackendNotFound"),
+        (json!({"name": "orders", "namespace": "other", "port": 8080}), "RefNotPermitted"),
+        (json!({"name": "external", "port": 8080}), "InvalidKind"),
+        (json!({"name": "orders", "kind": "Bucket"}), "InvalidKind"),
+        (json!({"name": "other", "group": "phalanx.internal", "kind": "Upstream"}), "RefNotPermitted"),
+    ] {
+        let (route, parent) = translate(json!({"backendRefs": [orders(), backend]}));
+        let shares = json!([{"upstream": UPSTREAM, "weight": 1}, {"respond": {"status": 500}, "weight": 1}]);
+        assert_eq!(route["upstreams"], shares);
+        assert_eq!(condition(&parent, "ResolvedRefs"), format!("False {reason}"));
+        assert_eq!(condition(&parent, "Accepted"), "True Accepted");
+    }
+}
+
+#[test]
+fn a_rule_without_its_policy_answers_500() {
+    for (policy, reason) in [("later", "False BackendNotFound"), ("private", "False RefNotPermitted")] {
+        let (route, parent) = translate(json!({"filters": [extension(policy)], "backendRefs": [orders()]}));
+        assert_eq!(route["respond"]["status"], 500);
+        assert_eq!(condition(&parent, "ResolvedRefs"), reason);
+    }
+}
+
+#[test]
+fn large_weights_keep_their_proportions() {
+    let backend = |weight: u32| json!({"name": "orders", "port": 8080, "weight": weight});
+    let (route, _) = translate(json!({"backendRefs": [backend(1_000_000), backend(500_000), backend(1)]}));
+    let weights: Value = (0..3_usize).map(|at| route["upstreams"][at]["weight"].clone()).collect();
+    assert_eq!(weights, json!([62_500, 31_250, 1]));
+}
+
+#[test]
+fn a_refused_rule_answers_500_unless_its_match_is_the_cause() {
+    let bad_filter = json!({"filters": [set_header("a b", "c")], "backendRefs": [orders()]});
+    let bad_match = json!({"matches": [{"path": {"type": "RegularExpression", "value": "("}}]});
+    let (_, parent) = translate(bad_filter.clone());
+    assert_eq!(condition(&parent, "Accepted"), "False UnsupportedValue");
+
+    let mut cluster = Cluster::new();
+    let route = route("shop/a", json!([bad_filter, bad_match, {"backendRefs": [orders()]}]));
+    cluster.apply(std::slice::from_ref(&route));
+    assert_eq!(cluster.generated(Kind::Route, "shop.a.http-0")["respond"]["status"], 500);
+    assert_eq!(cluster.generated(Kind::Route, "shop.a.http-1"), Value::Null);
+    assert_eq!(cluster.generated(Kind::Route, "shop.a.http-2")["upstream"], UPSTREAM);
+    assert_eq!(condition(&cluster.status(&route)["parents"][0], "PartiallyInvalid"), "True UnsupportedValue");
+}
+
+#[test]
+fn a_reference_heals_when_its_grant_arrives() {
+    let mut cluster = Cluster::new();
+    let backend = json!({"name": "orders", "namespace": "other", "port": 8080});
+    cluster.apply(&[route("shop/a", json!([{"backendRefs": [backend]}])), service("other/orders")]);
+    assert_eq!(cluster.generated(Kind::Upstream, "other.orders.8080"), Value::Null);
+    cluster.apply(&[grant("other/shop")]);
+    let targets = json!([{"registry": "prod", "service": "other/orders", "port": "web"}]);
+    assert_eq!(cluster.generated(Kind::Upstream, "other.orders.8080")["targets"], targets);
+}
+
+#[test]
+fn a_service_with_a_tls_policy_never_gets_plain_text() {
+    let (mut cluster, policies) = (Cluster::new(), [tls_policy("shop/a"), tls_policy("shop/b")]);
+    let accepted =
+        |cluster: &Cluster, at: usize| condition(&cluster.status(&policies[at])["ancestors"][0], "Accepted");
+    cluster.apply(&policies);
+    cluster.apply(&[route("shop/a", json!([{"backendRefs": [orders()]}]))]);
+    assert_eq!(cluster.generated(Kind::Route, "shop.a.http-0")["respond"]["status"], 500);
+    assert_eq!(accepted(&cluster, 0), "False NoValidCACertificate");
+    cluster.apply(&[authority("shop/ca")]);
+    assert_eq!(cluster.generated(Kind::Upstream, "shop.orders.8080")["tls"]["sni"], "a.example");
+    assert_eq!([accepted(&cluster, 0), accepted(&cluster, 1)], ["True Accepted", "False Conflicted"]);
+}
+
+#[test]
+fn a_tls_route_without_its_backend_keeps_its_hosts() {
+    let mut cluster = Cluster::new();
+    let mut route = route("shop/a", json!([{"backendRefs": [{"name": "db", "port": 8080}]}]));
+    route["kind"] = json!("TLSRoute");
+    cluster.apply(&[gateway("shop/main", json!([passthrough("db.example")])), route]);
+    let generated = cluster.generated(Kind::TcpRoute, "shop.a.tls-0");
+    assert_eq!(generated["hosts"], json!(["db.example"]));
+    assert_eq!(generated["upstream"], "k8s.prod.shop.unresolved");
+    cluster.apply(&[service("shop/db")]);
+    assert_eq!(cluster.generated(Kind::TcpRoute, "shop.a.tls-0")["upstream"], "k8s.prod.shop.db.8080-tls");
+}
+
+#[test]
+fn only_changed_routes_are_checked() {
+    let (mut cluster, rules) = (Cluster::new(), json!([{"backendRefs": [orders()]}]));
+    let first = route("shop/a", rules.clone());
+    cluster.apply(std::slice::from_ref(&first));
+    let status = cluster.translation.statuses[&key(&first)].clone();
+    cluster.phalanx.checks.set(0);
+    cluster.apply(&[
+        route("shop/b", rules),
+        service("shop/unused"),
+        gateway("shop/db", json!([passthrough("")])),
+    ]);
+    assert_eq!(cluster.phalanx.checks.get(), 1);
+    assert!(Arc::ptr_eq(&status, &cluster.translation.statuses[&key(&first)]));
+}
