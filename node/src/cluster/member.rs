@@ -112,6 +112,20 @@ impl Member {
         self.consensus.config().borrow().revision.max(announced.unwrap_or_default())
     }
 
+    /// Returns a function for the time since the last gossip of a member. If the member was never
+    /// heard from, the time counts from the start of this process.
+    pub(crate) fn silences(&self) -> impl Fn(NodeId) -> Duration {
+        let peers = self.gossip.peers();
+        move |id: NodeId| {
+            let heard = peers.iter().find(|peer| peer.node_id == id).and_then(|peer| peer.last_contact);
+            if id == self.identity.node_id {
+                Duration::ZERO
+            } else {
+                heard.map_or_else(|| self.since.elapsed(), |at| at.elapsed())
+            }
+        }
+    }
+
     /// Identifies this process in the cluster.
     pub(crate) fn process(&self) -> NodeProcess {
         NodeProcess { node: self.identity.node_id, at_ms: self.boot.boot().started_ms }

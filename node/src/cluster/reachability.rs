@@ -14,6 +14,8 @@ use super::member::Member;
 /// A member that is silent for longer counts as unreachable. Heartbeats and gossip arrive several
 /// times a second.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(4);
+/// A member that was silent for longer is down. A restart or a busy machine takes less time.
+pub(crate) const DOWN_AFTER: Duration = Duration::from_secs(10);
 /// Upper bound for an election. If there is no leader for longer, the quorum is lost.
 const ELECTION_MAX: Duration = Duration::from_secs(15);
 
@@ -40,6 +42,11 @@ impl Reachability {
         let replicates =
             if status.leader == Some(id) { followers.map(|_| true) } else { followers.map(answers) };
         Self { replicates, gossips: silence.is_some_and(is_recent) }
+    }
+
+    /// True if the member is reached in neither way.
+    pub(crate) fn is_down(self) -> bool {
+        self.replicates != Some(true) && !self.gossips
     }
 
     /// True if the leader reaches the member. If the leader did not answer, gossip decides.

@@ -12,12 +12,10 @@ use raft::Status;
 use super::{CheckContext, routes::LISTED_S};
 use crate::cluster::{
     member::Member,
-    reachability::{Quorum, Reachability, SILENCE_MAX},
+    reachability::{DOWN_AFTER, Quorum, Reachability, SILENCE_MAX},
 };
 
 const RECOVERY_RECIPE: &str = "docs/recipes/recovery.md#quorum-is-lost";
-/// A member that was silent for longer is down. A restart or a busy machine takes less time.
-const DOWN_AFTER: Duration = Duration::from_secs(10);
 /// A loss of the quorum is reported once it has lasted this long.
 const NO_QUORUM_AFTER: Duration = Duration::from_secs(5);
 /// Datagrams are blocked if none has arrived for longer. Tests shorten the time in debug builds.
@@ -36,16 +34,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
         return vec![FoundProblem::new(ProblemKind::NoQuorum, "", what, clients, next).critical()];
     }
     let (status, cluster) = (member.consensus.status(), member.consensus.cluster().borrow().clone());
-    let peers = member.gossip.peers();
-    // If a member was never heard from, count from the start of this process.
-    let silence = |id: NodeId| {
-        let heard = peers.iter().find(|peer| peer.node_id == id).and_then(|peer| peer.last_contact);
-        if id == me {
-            Duration::ZERO
-        } else {
-            heard.map_or_else(|| member.since.elapsed(), |at| at.elapsed())
-        }
-    };
+    let silence = member.silences();
     let reach =
         |id: NodeId, limit: Duration| Reachability::new(id, Some(silence(id)), &status, followers, limit);
     let is_reached = |id: NodeId| member.consensus.fault(id).is_none() && reach(id, SILENCE_MAX).is_reached();
@@ -168,7 +157,7 @@ fn diagnose(
             )
         });
     }
-    (!reach.gossips).then(|| {
+    reach.is_down().then(|| {
         FoundProblem::new(
             ProblemKind::NodeDown,
             id,
