@@ -1,5 +1,8 @@
 //! Connects the crate `discovery` with the node (docs/adr/0147).
 
+pub(crate) mod controller;
+mod edit;
+
 use std::sync::Arc;
 
 use discovery::Clients;

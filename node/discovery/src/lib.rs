@@ -3,6 +3,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `controller` | serves the Gateway API (ADR 0149) |
 //! | `clients` | runs one client for each registry of the config |
 //! | `slices` | follows the EndpointSlices of Kubernetes |
 //! | `consul` | follows the services of Consul |
@@ -17,6 +18,7 @@ mod api_server;
 mod clients;
 mod consul;
 mod context;
+pub mod controller;
 mod failures;
 mod slices;
 mod thread;

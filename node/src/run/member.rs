@@ -31,7 +31,7 @@ use crate::{
     doctor, floating_ips,
     identity::{NodeIdentity, renew},
     node::{Node, sources},
-    notify, rollout,
+    notify, registries, rollout,
     tasks::{
         acme, audit_log, certificates, clocks, drains, expiry, lease, listing::Listing, quotas, rotation,
         windows,
@@ -125,6 +125,7 @@ impl Runner {
         tasks.spawn(restarted(both, |(node, member)| sources::fill_missing(node, member)));
         tasks.spawn(restarted(both, |(node, member)| expire_drains(node, member)));
         tasks.spawn(restarted(both, |(node, member)| async move { node.renewals.expire(&member).await }));
+        tasks.spawn(restarted(both, |(node, member)| registries::controller::lead(node, member)));
         tasks.spawn(restarted(both, |(node, member)| write_backups(node, member)));
         tasks.spawn(restarted(both, |(node, member)| traffic::keep_copies(node.traffic.clone(), member)));
         tasks.spawn(restarted(both, |(node, member)| {

@@ -87,7 +87,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("resolver", &[]),
     ("raft", &["base", "cluster-proto", "journal", "model", "panics", "resolver"]),
     ("announcer", &["base", "floating"]),
-    ("discovery", &["base", "gateway-core", "model", "panics", "resolver", "upstream"]),
+    ("discovery", &["base", "gateway-core", "kubernetes", "model", "panics", "resolver", "upstream"]),
     ("ctl", &["backup-keys", "base", "config-files", "import", "model", "resolver", "waf", "yaml"]),
     (
         "node",

@@ -1,0 +1,225 @@
+//! Compares a translation with the objects of a controller, and proposes the difference.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use kubernetes::Generated;
+use model::{Config, Kind, Name, Op, Revision, Route, controller::NAME_PREFIX, event::MESSAGE_BYTES_MAX};
+
+use super::cluster::{Cluster, Rejection};
+
+/// The kinds of the objects that a controller generates.
+const KINDS: [Kind; 5] = [Kind::Upstream, Kind::Policy, Kind::Certificate, Kind::Route, Kind::TcpRoute];
+/// A larger change is split. This is well below the maximum size of a message between nodes.
+const CHANGE_BYTES_MAX: usize = 16 << 20;
+/// The room in a message for the number of the objects that it does not name.
+const MESSAGE_END_BYTES: usize = 32;
+
+/// The objects that the config should have.
+pub(super) type Wanted = BTreeMap<(Kind, Name), Generated>;
+
+/// Returns the objects whose names begin with `prefix`.
+pub(super) fn objects_with_prefix(config: &Config, prefix: String) -> impl Iterator<Item = (Kind, Name)> {
+    KINDS.into_iter().flat_map(move |kind| {
+        let prefix = prefix.clone();
+        let names = config.names_after(kind, &prefix);
+        names.take_while(move |name| name.as_str().starts_with(&prefix)).map(move |name| (kind, name))
+    })
+}
+
+/// Returns the objects that belong to the controller of a registry.
+pub(super) fn owned_objects(config: &Config, registry: &Name) -> impl Iterator<Item = (Kind, Name)> {
+    // A registry `a.b` has no controller, and must not get the objects of `a` in the namespace `b`.
+    objects_with_prefix(config, format!("{NAME_PREFIX}{registry}."))
+        .take_while(move |(_, name)| name.controller() == Some(registry.as_str()))
+}
+
+/// Returns the registries from which routes were generated, also those that were deleted since.
+pub(super) fn registries_of_routes(config: &Config) -> Vec<Name> {
+    let mut registries = Vec::new();
+    for kind in [Kind::Route, Kind::TcpRoute] {
+        let mut after = NAME_PREFIX.to_owned();
+        while let Some(name) = config.names_after(kind, &after).next()
+            && let Some(registry) = name.controller()
+        {
+            // An older version may have stored a person's route under such a name.
+            registries.extend(stored_source(config, kind, &name).and_then(|_| Name::new(registry).ok()));
+            // `/` follows `.`, so this skips the other routes of the registry.
+            after = format!("{NAME_PREFIX}{registry}/");
+        }
+    }
+    registries
+}
+
+/// The order of the steps of a change. If the change is split, a route that restricts access comes
+/// before other routes, and leaves after them, so that its requests never reach a less specific
+/// route.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Phase {
+    PutDependency,
+    PutRestrictedRoutes,
+    ChangeRoutes,
+    DeleteRestrictedRoutes,
+    DeleteDependency,
+}
+
+/// Operations that are never split: those for one upstream, policy or certificate, or for all routes
+/// of one object in Kubernetes, whose rules may have changed their numbers.
+struct Step {
+    phase: Phase,
+    /// The object, such as `HTTPRoute shop/orders` or `upstream k8s.prod.shop.orders`.
+    subject: String,
+    /// The object in Kubernetes, if it is known.
+    source: Option<String>,
+    ops: Vec<Op>,
+}
+
+/// Returns the steps from `config` to `wanted`, in their order.
+fn find_steps(config: &Config, registry: &Name, wanted: &Wanted) -> Vec<Step> {
+    let mut changed = Vec::new();
+    for ((kind, name), Generated { doc, source }) in wanted {
+        if config.get(*kind, name).is_none_or(|stored| stored.doc != *doc) {
+            changed.push((
+                Op::Put { kind: *kind, name: name.clone(), doc: doc.clone() },
+                Some(source.to_string()),
+            ));
+        }
+    }
+    for (kind, name) in owned_objects(config, registry).filter(|key| !wanted.contains_key(key)) {
+        let source = stored_source(config, kind, &name);
+        changed.push((Op::Delete { kind, name }, source));
+    }
+    let mut steps = BTreeMap::<String, Step>::new();
+    for (op, source) in changed {
+        let (kind, name) = op.target();
+        let shared = source.clone().filter(|_| matches!(kind, Kind::Route | Kind::TcpRoute));
+        let (subject, phase) = (shared.unwrap_or_else(|| format!("{kind} {name}")), find_phase(config, &op));
+        let step = steps.entry(subject.clone()).or_insert(Step { phase, subject, source, ops: Vec::new() });
+        step.phase = step.phase.min(phase);
+        step.ops.push(op);
+    }
+    let mut steps: Vec<Step> = steps.into_values().collect();
+    steps.sort_by_key(|step| step.phase);
+    steps
+}
+
+/// Returns the object in Kubernetes from which a stored route was generated.
+fn stored_source(config: &Config, kind: Kind, name: &Name) -> Option<String> {
+    let origin = match kind {
+        Kind::Route => config.routes.get(name)?.spec.kubernetes.as_ref()?,
+        Kind::TcpRoute => config.tcp_routes.get(name)?.spec.kubernetes.as_ref()?,
+        _ => return None,
+    };
+    Some(format!("{} {}", origin.kind, origin.name))
+}
+
+fn find_phase(config: &Config, op: &Op) -> Phase {
+    let is_restricted = |route: &Route| !route.policies.is_empty() || route.respond.is_some();
+    match op {
+        Op::Put { kind: Kind::Route, doc, .. }
+            if serde_json::from_slice::<Route>(doc).is_ok_and(|route| is_restricted(&route)) =>
+        {
+            Phase::PutRestrictedRoutes
+        }
+        Op::Delete { kind: Kind::Route, name }
+            if config.routes.get(name).is_some_and(|entry| is_restricted(&entry.spec)) =>
+        {
+            Phase::DeleteRestrictedRoutes
+        }
+        _ if matches!(op.target().0, Kind::Route | Kind::TcpRoute) => Phase::ChangeRoutes,
+        Op::Delete { .. } => Phase::DeleteDependency,
+        _ => Phase::PutDependency,
+    }
+}
+
+/// Returns the message of a revision. It names the objects in Kubernetes, the routes first.
+fn describe(steps: &[Step]) -> String {
+    let mut sources: Vec<&String> = steps.iter().filter_map(|step| step.source.as_ref()).collect();
+    if sources.is_empty() {
+        sources.extend(steps.iter().map(|step| &step.subject));
+    }
+    sources.sort_by_key(|source| (!source.contains("Route "), *source));
+    sources.dedup();
+    let mut message = String::new();
+    for (index, source) in sources.iter().enumerate() {
+        if message.len() + source.len() + MESSAGE_END_BYTES > MESSAGE_BYTES_MAX {
+            return format!("{message} and {} more", sources.len() - index);
+        }
+        message.push_str(if index == 0 { "" } else { ", " });
+        message.extend(source.chars().filter(|character| !character.is_control()));
+    }
+    message
+}
+
+fn count_bytes(steps: &[Step]) -> usize {
+    let doc_bytes = |op: &Op| if let Op::Put { doc, .. } = op { doc.len() } else { 0 };
+    steps.iter().flat_map(|step| &step.ops).map(|op| op.target().1.as_str().len() + doc_bytes(op)).sum()
+}
+
+/// Proposes the changes of one controller.
+pub(super) struct Proposer<'a> {
+    cluster: &'a dyn Cluster,
+    registry: Name,
+    /// The subjects of the steps that the cluster has refused, with the reasons.
+    refused: BTreeMap<String, String>,
+}
+
+impl<'a> Proposer<'a> {
+    pub(super) fn new(cluster: &'a dyn Cluster, registry: Name) -> Self {
+        Self { cluster, registry, refused: BTreeMap::new() }
+    }
+
+    /// Changes the controller's objects from those in `config` to `wanted`, except for those that the
+    /// cluster refuses. Returns the revision that has them.
+    pub(super) async fn propose(&mut self, config: &Config, wanted: &Wanted) -> Result<Revision, Rejection> {
+        // A step that was refused before goes alone, so that the others need only one proposal.
+        let (suspects, others): (Vec<Step>, Vec<Step>) = find_steps(config, &self.registry, wanted)
+            .into_iter()
+            .partition(|step| self.refused.contains_key(&step.subject));
+        let mut batches: VecDeque<&[Step]> = suspects.chunks(1).collect();
+        if !others.is_empty() {
+            batches.push_front(&others);
+        }
+        let (mut revision, mut refused) = (config.revision, BTreeMap::new());
+        while let Some(batch) = batches.pop_front() {
+            if batch.len() == 1 || count_bytes(batch) <= CHANGE_BYTES_MAX {
+                let ops: Vec<Op> = batch.iter().flat_map(|step| step.ops.clone()).collect();
+                match (self.cluster.propose(&self.registry, ops, revision, describe(batch)).await, batch) {
+                    (Ok(applied), _) => {
+                        revision = applied;
+                        continue;
+                    }
+                    (Err(Rejection::Invalid(reason)), [step]) => {
+                        refused.insert(step.subject.clone(), reason);
+                        continue;
+                    }
+                    (Err(Rejection::Invalid(_)), _) => {}
+                    (Err(rejection), _) => return Err(rejection),
+                }
+            }
+            let (first, second) = batch.split_at(batch.len() / 2);
+            batches.push_front(second);
+            batches.push_front(first);
+        }
+        self.refused = refused;
+        Ok(revision)
+    }
+
+    /// Returns the objects in Kubernetes of which the last proposal has left out a part.
+    pub(super) fn refused_sources(&self, wanted: &Wanted) -> Vec<String> {
+        if self.refused.is_empty() {
+            return Vec::new();
+        }
+        let is_refused = |(kind, name): &(Kind, Name)| self.refused.contains_key(&format!("{kind} {name}"));
+        let dependencies = wanted.iter().filter(|(key, _)| is_refused(key));
+        dependencies
+            .map(|(_, object)| object.source.to_string())
+            .chain(self.refused.keys().cloned())
+            .collect()
+    }
+
+    /// Describes the first step that the last proposal has left out.
+    pub(super) fn refusal(&self) -> Option<String> {
+        let (subject, reason) = self.refused.first_key_value()?;
+        Some(format!("the cluster refuses the change of {subject}: {reason}"))
+    }
+}

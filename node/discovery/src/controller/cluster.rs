@@ -1,0 +1,41 @@
+//! The interface between the controller and the node on which it runs.
+
+use std::{sync::Arc, time::Duration};
+
+use model::{Config, Name, Op, Revision, Violation};
+use tokio::sync::watch;
+
+/// The cluster, as its leader sees it.
+#[async_trait::async_trait]
+pub trait Cluster: Send + Sync {
+    /// Returns the committed configs.
+    fn configs(&self) -> watch::Receiver<Arc<Config>>;
+
+    /// Returns the violations that `apply` would find for these operations in `config`.
+    fn check(&self, config: &Config, ops: &[Op]) -> Vec<Violation>;
+
+    /// Changes the config for the controller of `registry`, if the config is at the revision `base`.
+    /// Returns the new revision.
+    async fn propose(
+        &self,
+        registry: &Name,
+        ops: Vec<Op>,
+        base: Revision,
+        message: String,
+    ) -> Result<Revision, Rejection>;
+
+    /// Waits up to `limit` until all members that are not down serve this revision. Returns `false`
+    /// if a member is late.
+    async fn wait_until_served(&self, revision: Revision, limit: Duration) -> bool;
+}
+
+/// The reason why the cluster has not confirmed a change.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Rejection {
+    /// The operations are the cause, for this reason.
+    Invalid(String),
+    /// The config has a newer revision.
+    Outdated,
+    /// The cluster accepts no change now, because of a freeze, an unconfirmed change or a failure.
+    Unavailable,
+}

@@ -1,0 +1,197 @@
+//! Keeps the config equal to the translation of the objects, and finds out when the members serve it.
+
+use std::{sync::Arc, time::Duration};
+
+use kubernetes::{Checker, Translation, Translator};
+use model::{Config, Kind, Name, Op, Registry, Revision, Violation, controller::NAME_PREFIX};
+use tokio::{sync::watch, time::sleep};
+
+use super::{
+    changes::{Proposer, objects_with_prefix},
+    cluster::{Cluster, Rejection},
+    status::Statuses,
+    watcher::Store,
+};
+use crate::failures::Reporter;
+
+/// The backoff while the cluster accepts no change.
+const UNAVAILABLE_BACKOFF: Duration = Duration::from_millis(500);
+/// The backoff before refused objects are proposed again.
+const REFUSED_BACKOFF: Duration = Duration::from_secs(10);
+/// If the members serve a change within this time, its statuses are written only once.
+const SERVED_TIMEOUT: Duration = Duration::from_secs(1);
+/// The backoff before late members are asked again.
+const LATE_BACKOFF: Duration = Duration::from_millis(100);
+
+/// Checks generated objects against the objects from gwctl.
+struct Baseline<'a> {
+    cluster: &'a dyn Cluster,
+    /// Has no object of a controller, so that a result does not depend on earlier translations.
+    config: Config,
+}
+
+impl<'a> Baseline<'a> {
+    fn new(cluster: &'a dyn Cluster, full: &Config) -> Self {
+        let mut config = full.clone();
+        for (kind, name) in objects_with_prefix(full, NAME_PREFIX.to_owned()) {
+            config.remove(kind, &name);
+        }
+        Self { cluster, config }
+    }
+}
+
+impl Checker for Baseline<'_> {
+    fn exists(&self, kind: Kind, name: &Name) -> bool {
+        self.config.get(kind, name).is_some()
+    }
+
+    fn check(&self, ops: &[Op]) -> Result<(), Vec<Violation>> {
+        let violations = self.cluster.check(&self.config, ops);
+        if violations.is_empty() { Ok(()) } else { Err(violations) }
+    }
+}
+
+/// Changes the config for one registry.
+pub(super) struct Reconciler<'a> {
+    name: &'a Name,
+    registry: &'a Registry,
+    /// The config of the last round.
+    config: Arc<Config>,
+    baseline: Baseline<'a>,
+    translator: Translator,
+    proposer: Proposer<'a>,
+    reporter: Reporter,
+}
+
+impl<'a> Reconciler<'a> {
+    pub(super) fn new(
+        cluster: &'a dyn Cluster,
+        name: &'a Name,
+        registry: &'a Registry,
+        config: Arc<Config>,
+        reporter: Reporter,
+    ) -> Self {
+        let (baseline, translator) =
+            (Baseline::new(cluster, &config), Translator::new(name.clone(), registry));
+        let proposer = Proposer::new(cluster, name.clone());
+        Self { name, registry, config, baseline, translator, proposer, reporter }
+    }
+
+    /// Runs a round after each change of the objects or the config, and sends its statuses to
+    /// `proposed`. Returns when the registry or its kubeconfig has changed.
+    pub(super) async fn run(mut self, mut store: watch::Receiver<Store>, proposed: watch::Sender<Statuses>) {
+        let mut configs = self.baseline.cluster.configs();
+        loop {
+            let config = configs.borrow().clone();
+            if self.has_new_settings(&config) {
+                return;
+            }
+            if self.affects_checks(&config) {
+                self.baseline = Baseline::new(self.baseline.cluster, &config);
+                self.translator = Translator::new(self.name.clone(), self.registry);
+            }
+            self.config = config;
+            let translated = self.translate(&store.borrow_and_update());
+            let (revision, backoff) = match translated {
+                Some((version, translation)) => self.propose(version, translation, &proposed).await,
+                None => (self.config.revision, None),
+            };
+            let is_newer = async { configs.wait_for(|config| config.revision > revision).await.is_ok() };
+            tokio::select! {
+                Ok(()) = store.changed() => {}
+                true = is_newer => {}
+                () = sleep(backoff.unwrap_or_default()), if backoff.is_some() => {}
+                // The node stops.
+                else => std::future::pending::<()>().await,
+            }
+        }
+    }
+
+    fn has_new_settings(&self, config: &Config) -> bool {
+        let has_changed = |secret: &Name| config.secrets.get(secret) != self.config.secrets.get(secret);
+        config.registries.get(self.name).is_none_or(|entry| *entry.spec != *self.registry)
+            || self.registry.kubeconfig.as_ref().is_some_and(has_changed)
+    }
+
+    /// True if the checks of generated objects may have other results in `config`. Any policy counts,
+    /// because requirements and other policies can name it.
+    fn affects_checks(&self, config: &Config) -> bool {
+        let old = &self.config;
+        let mut usable = self.registry.gateway_api.iter().flat_map(|api| &api.uses.upstreams);
+        old.requirements != config.requirements
+            || old.policies.diff(&config.policies).any(|diff| !diff.name().belongs_to_controller())
+            || usable.any(|name| old.upstreams.get(name) != config.upstreams.get(name))
+    }
+
+    /// Returns the version of the store with its translation, or `None` if the config must stay as
+    /// it is.
+    fn translate(&mut self, store: &Store) -> Option<(u64, Translation)> {
+        if !store.is_complete {
+            return None;
+        }
+        let translation = self.translator.translate(&store.objects, &self.baseline);
+        if !translation.has_class {
+            let controller = &self.registry.gateway_api.as_ref()?.controller;
+            self.reporter.fail(format!(
+                "no GatewayClass has the controllerName {controller}, so the controller changes nothing. \
+                 Create a GatewayClass, or remove gateway_api from the registry"
+            ));
+            return None;
+        }
+        Some((store.version, translation))
+    }
+
+    /// Proposes a translation. Returns the newest known revision, and the backoff if the round must
+    /// be repeated.
+    async fn propose(
+        &mut self,
+        version: u64,
+        translation: Translation,
+        proposed: &watch::Sender<Statuses>,
+    ) -> (Revision, Option<Duration>) {
+        let result = self.proposer.propose(&self.config, &translation.objects).await;
+        let refusal = self.proposer.refusal();
+        let outcome = match &result {
+            Ok(revision) => (*revision, refusal.as_ref().map(|_| REFUSED_BACKOFF)),
+            Err(_) => (self.config.revision, Some(UNAVAILABLE_BACKOFF)),
+        };
+        match refusal {
+            Some(reason) => self.reporter.fail(reason),
+            None => self.reporter.recover(),
+        }
+        // After a conflict, the next round begins at once.
+        if result != Err(Rejection::Outdated) {
+            proposed.send_replace(Statuses {
+                version,
+                refused: self.proposer.refused_sources(&translation.objects),
+                by_object: Arc::new(translation.statuses),
+                revision: result.ok(),
+                is_served: false,
+            });
+        }
+        outcome
+    }
+}
+
+/// Passes statuses on when the members serve their revision. If a member is late, the statuses are
+/// passed on without `is_served` first.
+pub(super) async fn confirm(
+    cluster: &dyn Cluster,
+    mut proposed: watch::Receiver<Statuses>,
+    confirmed: watch::Sender<Statuses>,
+) {
+    let mut served: Option<Revision> = None;
+    while proposed.changed().await.is_ok() {
+        let statuses = proposed.borrow_and_update().clone();
+        if let Some(revision) = statuses.revision.filter(|_| statuses.revision > served) {
+            if cluster.wait_until_served(revision, SERVED_TIMEOUT).await {
+                served = Some(revision);
+            } else {
+                sleep(LATE_BACKOFF).await;
+                proposed.mark_changed();
+            }
+        }
+        let is_served = statuses.revision.is_some() && statuses.revision <= served;
+        confirmed.send_replace(Statuses { is_served, ..statuses });
+    }
+}

@@ -1,0 +1,56 @@
+//! The places of the kinds in the API of Kubernetes.
+
+use std::collections::BTreeSet;
+
+use kubernetes::ResourceKind;
+use model::{Name, Registry};
+
+use crate::api_server::Collection;
+
+const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
+
+/// Returns the objects of a kind in a namespace, or in all.
+pub(super) fn collection(kind: ResourceKind, namespace: Option<String>) -> Collection {
+    let (group, version, plural) = match kind {
+        ResourceKind::GatewayClass => (GATEWAY_GROUP, "v1", "gatewayclasses"),
+        ResourceKind::Gateway => (GATEWAY_GROUP, "v1", "gateways"),
+        ResourceKind::HttpRoute => (GATEWAY_GROUP, "v1", "httproutes"),
+        ResourceKind::GrpcRoute => (GATEWAY_GROUP, "v1", "grpcroutes"),
+        ResourceKind::TlsRoute => (GATEWAY_GROUP, "v1", "tlsroutes"),
+        // Older CRDs have no `v1`, and newer ones serve both versions.
+        ResourceKind::ReferenceGrant => (GATEWAY_GROUP, "v1beta1", "referencegrants"),
+        ResourceKind::BackendTlsPolicy => (GATEWAY_GROUP, "v1", "backendtlspolicies"),
+        ResourceKind::Service => ("", "v1", "services"),
+        ResourceKind::Secret => ("", "v1", "secrets"),
+        ResourceKind::ConfigMap => ("", "v1", "configmaps"),
+        ResourceKind::Namespace => ("", "v1", "namespaces"),
+    };
+    let field_selector = (kind == ResourceKind::Secret).then_some("type=kubernetes.io/tls");
+    let is_optional = group == GATEWAY_GROUP;
+    Collection { group, version, kind: kind.kind(), plural, namespace, field_selector, is_optional }
+}
+
+/// Returns the collections that the controller of a registry watches.
+pub(super) fn collections(registry: &Registry) -> Vec<(ResourceKind, Collection)> {
+    let load_balancer = registry.gateway_api.as_ref().and_then(|api| api.service.as_ref()?.split_once('/'));
+    let mut collections = Vec::new();
+    for kind in ResourceKind::ALL {
+        if registry.namespaces.is_empty()
+            || matches!(kind, ResourceKind::GatewayClass | ResourceKind::Namespace)
+        {
+            collections.push((kind, collection(kind, None)));
+            continue;
+        }
+        let mut namespaces: BTreeSet<&str> = registry.namespaces.iter().map(Name::as_str).collect();
+        namespaces
+            .extend(load_balancer.filter(|_| kind == ResourceKind::Service).map(|(namespace, _)| namespace));
+        collections
+            .extend(namespaces.into_iter().map(|name| (kind, collection(kind, Some(name.to_owned())))));
+    }
+    collections
+}
+
+/// True if the controller writes the status of objects of this kind.
+pub(super) fn has_status(kind: ResourceKind) -> bool {
+    kind != ResourceKind::ReferenceGrant && collection(kind, None).group == GATEWAY_GROUP
+}

@@ -1,0 +1,241 @@
+//! Tests of the controller with a fake cluster and a fake API server.
+
+use futures::FutureExt;
+use kubernetes::{Generated, ObjectKey, ResourceKind, Translator};
+use model::{Kind, Op, Revision, Violation, document::canonical};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use super::{changes::Wanted, watcher::Watch, *};
+use crate::api_server::Event;
+
+/// Refuses each change with an object whose name contains `bad`.
+struct FakeCluster {
+    config: watch::Sender<Arc<Config>>,
+    messages: Mutex<Vec<String>>,
+    served: Revision,
+}
+
+impl FakeCluster {
+    fn new(ops: &[Op]) -> Self {
+        let config = watch::Sender::new(Arc::new(Config::default().with_ops(ops)));
+        Self { config, messages: Mutex::default(), served: Revision(1) }
+    }
+
+    fn current(&self) -> Arc<Config> {
+        self.config.borrow().clone()
+    }
+
+    fn routes(&self) -> Vec<String> {
+        self.current().routes.keys().map(Name::to_string).collect()
+    }
+}
+
+#[async_trait::async_trait]
+impl Cluster for FakeCluster {
+    fn configs(&self) -> watch::Receiver<Arc<Config>> {
+        self.config.subscribe()
+    }
+
+    fn check(&self, _: &Config, _: &[Op]) -> Vec<Violation> {
+        Vec::new()
+    }
+
+    async fn propose(
+        &self,
+        _: &Name,
+        ops: Vec<Op>,
+        base: Revision,
+        message: String,
+    ) -> Result<Revision, Rejection> {
+        if base != self.current().revision {
+            return Err(Rejection::Outdated);
+        }
+        if ops.iter().any(|op| op.target().1.as_str().contains("bad")) {
+            return Err(Rejection::Invalid("it is bad".to_owned()));
+        }
+        self.config.send_replace(Arc::new(self.current().with_ops(&ops)));
+        self.messages.lock().push(message);
+        Ok(self.current().revision)
+    }
+
+    async fn wait_until_served(&self, revision: Revision, _: Duration) -> bool {
+        revision <= self.served
+    }
+}
+
+impl kubernetes::Checker for FakeCluster {
+    fn exists(&self, _: Kind, _: &Name) -> bool {
+        false
+    }
+
+    fn check(&self, _: &[Op]) -> Result<(), Vec<Violation>> {
+        Ok(())
+    }
+}
+
+fn name(text: &str) -> Name {
+    Name::new(text).unwrap()
+}
+
+fn put(kind: Kind, text: &str, spec: &Value) -> Op {
+    Op::Put { kind, name: name(text), doc: canonical(spec) }
+}
+
+fn route(object: &str) -> Value {
+    let origin = json!({"kind": "HTTPRoute", "name": format!("shop/{object}"), "created_s": 1, "rule": 0, "listeners": []});
+    json!({"upstream": "u", "kubernetes": origin})
+}
+
+fn wanted(objects: &[&str]) -> Wanted {
+    let generate = |object: &&str| {
+        let source =
+            ObjectKey { kind: ResourceKind::HttpRoute, namespace: "shop".into(), name: (*object).into() };
+        let generated = Generated { doc: canonical(&route(object)), source: Arc::new(source) };
+        ((Kind::Route, name(&format!("k8s.prod.{object}"))), generated)
+    };
+    objects.iter().map(generate).collect()
+}
+
+fn registry() -> Registry {
+    serde_json::from_value(json!({"type": "kubernetes", "gateway_api": {}})).unwrap()
+}
+
+fn class(resource_version: &str) -> Value {
+    let metadata = json!({"name": "phalanx", "generation": 1, "resourceVersion": resource_version});
+    json!({"metadata": metadata, "spec": {"controllerName": "phalanx.internal/gateway"}})
+}
+
+/// Runs an endless future until it has nothing to do. The clock must be paused.
+async fn settle(future: impl Future<Output = ()>) {
+    timeout(Duration::from_secs(60), future).await.unwrap_err();
+}
+
+async fn drive(writer: &mut Writer) {
+    settle(async {
+        loop {
+            writer.advance().await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn one_revision_has_all_differences_and_touches_no_other_object() {
+    let existing = ["k8s.prod.old", "k8s.prod2.old", "own"].map(|text| put(Kind::Route, text, &route("old")));
+    let cluster = FakeCluster::new(&existing);
+    let mut proposer = Proposer::new(&cluster, name("prod"));
+    for _ in 0..2 {
+        assert_eq!(proposer.propose(&cluster.current(), &wanted(&["a", "b"])).await, Ok(Revision(2)));
+    }
+    assert_eq!(cluster.routes(), ["k8s.prod.a", "k8s.prod.b", "k8s.prod2.old", "own"]);
+    assert_eq!(*cluster.messages.lock(), ["HTTPRoute shop/a, HTTPRoute shop/b, HTTPRoute shop/old"]);
+}
+
+#[tokio::test]
+async fn a_refused_object_blocks_no_other_and_splits_no_later_change() {
+    let cluster = FakeCluster::new(&[]);
+    let mut proposer = Proposer::new(&cluster, name("prod"));
+    proposer.propose(&cluster.current(), &wanted(&["a", "bad", "c"])).await.unwrap();
+    assert_eq!(cluster.routes(), ["k8s.prod.a", "k8s.prod.c"]);
+    assert_eq!(proposer.refused_sources(&wanted(&["bad"])), ["HTTPRoute shop/bad"]);
+
+    proposer.propose(&cluster.current(), &wanted(&["bad"])).await.unwrap();
+    assert_eq!(cluster.messages.lock().last().unwrap(), "HTTPRoute shop/a, HTTPRoute shop/c");
+    proposer.propose(&cluster.current(), &wanted(&[])).await.unwrap();
+    assert_eq!(proposer.refusal(), None);
+}
+
+#[tokio::test]
+async fn a_long_message_counts_the_objects_that_it_does_not_name() {
+    let cluster = FakeCluster::new(&[]);
+    let objects: Vec<String> = (0..500).map(|number| format!("r{number}")).collect();
+    let wanted = wanted(&objects.iter().map(String::as_str).collect::<Vec<_>>());
+    Proposer::new(&cluster, name("prod")).propose(&cluster.current(), &wanted).await.unwrap();
+    let message = cluster.messages.lock().pop().unwrap();
+    assert!(message.ends_with(" more") && model::event::check_message(&message).is_ok(), "{message}");
+}
+
+#[test]
+fn generated_routes_need_a_controller_even_without_their_registry() {
+    let find = |ops: &[Op]| controlled_registries(&Config::default().with_ops(ops));
+    assert_eq!(find(&[put(Kind::Route, "k8s.prod.a", &route("a"))]), [name("prod")]);
+    assert!(find(&[put(Kind::Route, "k8s.example.com", &json!({"upstream": "u"}))]).is_empty());
+    let dotted = put(Kind::Registry, "prod.shop", &json!({"type": "kubernetes"}));
+    assert_eq!(find(&[dotted, put(Kind::Route, "k8s.prod.shop.a", &route("a"))]), [name("prod")]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn objects_are_deleted_only_with_complete_lists_and_a_class() {
+    let (prod, registry) = (name("prod"), registry());
+    for (is_complete, has_class) in [(false, true), (true, false), (true, true)] {
+        let cluster = FakeCluster::new(&[
+            put(Kind::Registry, "prod", &json!(registry)),
+            put(Kind::Route, "k8s.prod.old", &route("old")),
+        ]);
+        let mut store = Store { is_complete, ..Store::default() };
+        if has_class {
+            store.objects.put(ObjectKey::new(ResourceKind::GatewayClass, &class("1")).unwrap(), &class("1"));
+        }
+        let (store, reporter) = (watch::Sender::new(store), Failures::default().reporter(&prod, "test"));
+        let reconciler = Reconciler::new(&cluster, &prod, &registry, cluster.current(), reporter);
+        settle(reconciler.run(store.subscribe(), watch::Sender::new(Statuses::default()))).await;
+        assert_eq!(cluster.routes().is_empty(), is_complete && has_class);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn statuses_count_as_served_only_when_the_members_have_their_revision() {
+    let cluster = FakeCluster::new(&[]);
+    for (revision, is_served) in [(None, false), (Some(Revision(1)), true), (Some(Revision(2)), false)] {
+        let (proposed, unconfirmed) = watch::channel(Statuses::default());
+        let (confirmed, writable) = watch::channel(Statuses::default());
+        proposed.send_replace(Statuses { version: 7, revision, ..Statuses::default() });
+        settle(reconcile::confirm(&cluster, unconfirmed, confirmed)).await;
+        let statuses = writable.borrow().clone();
+        assert_eq!((statuses.version, statuses.is_served), (7, is_served));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_status_is_written_until_it_succeeds_and_never_again() {
+    let (failures, prod) = (Failures::default(), name("prod"));
+    let attempts = Arc::new(Mutex::new(Vec::<Value>::new()));
+    let recorded = attempts.clone();
+    let send: status::Sender = Box::new(move |_: &ObjectKey, _: &str, status: Value| {
+        let mut object = class("2");
+        object["status"] = status;
+        recorded.lock().push(object.clone());
+        let result = if recorded.lock().len() == 1 { Err("down".to_owned()) } else { Ok(Some(object)) };
+        std::future::ready(result).boxed()
+    });
+    let (wanted, writable) = watch::channel(Statuses::default());
+    let mut writer = Writer::new(send, writable, failures.reporter(&prod, "status"));
+    let mut classes = Watch::new(ResourceKind::GatewayClass, failures.reporter(&prod, "classes"));
+    let mut store = Store::default();
+    classes.apply(Event::Listed(vec![class("1")]), &mut store, &mut writer);
+    let translation = Translator::new(prod, &registry()).translate(&store.objects, &FakeCluster::new(&[]));
+    let statuses =
+        Statuses { by_object: Arc::new(translation.statuses), is_served: true, ..Statuses::default() };
+
+    // This translation is older than the object.
+    wanted.send_replace(statuses.clone());
+    drive(&mut writer).await;
+    assert!(attempts.lock().is_empty());
+
+    wanted.send_replace(Statuses { version: store.version, ..statuses });
+    drive(&mut writer).await;
+    let mut relabelled = attempts.lock()[1].clone();
+    relabelled["metadata"]["resourceVersion"] = json!("3");
+    classes.apply(Event::Put(relabelled), &mut store, &mut writer);
+    drive(&mut writer).await;
+    assert_eq!(attempts.lock().len(), 2);
+    assert!(failures.current().is_empty());
+
+    let version = store.version;
+    classes.apply(Event::Failed("403".to_owned()), &mut store, &mut writer);
+    assert_eq!((classes.is_current, store.version), (false, version));
+    classes.apply(Event::Listed(Vec::new()), &mut store, &mut writer);
+    assert_eq!((classes.is_current, store.version), (true, version + 1));
+}

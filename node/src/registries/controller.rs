@@ -1,0 +1,129 @@
+//! Runs the controllers for the Kubernetes Gateway API while this node is the leader
+//! (docs/adr/0149).
+
+use std::{sync::Arc, time::Duration};
+
+use discovery::controller::{self, Cluster, Controllers, Rejection};
+use model::{Change, Code, Config, Name, NodeId, Op, Outcome, Revision, Violation};
+use tokio::{sync::watch, time::sleep};
+
+use super::edit::controller_edit;
+use crate::{
+    cluster::{
+        admission,
+        member::Member,
+        reachability::{DOWN_AFTER, Reachability},
+    },
+    node::{
+        Node,
+        wait::{self, Goal},
+    },
+};
+
+/// How often a node checks whether it leads, while a registry needs its controller.
+const LEADER_INTERVAL: Duration = Duration::from_millis(200);
+/// Time limit for a new leader to apply all committed changes.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit for a change. The first one can have thousands of routes.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Runs the controllers in each term in which this node leads.
+pub(crate) async fn lead(node: Arc<Node>, member: Arc<Member>) {
+    let controllers = Controllers {
+        connector: node.settings.options.connector(),
+        failures: node.registry_failures.clone(),
+        cluster: Arc::new(Leader { node, member: member.clone() }),
+    };
+    let mut configs = member.consensus.config();
+    while configs.wait_for(|config| controller::has_work(config)).await.is_ok() {
+        if let Some(term) = member.leading_term()
+            && member.consensus.read_barrier(CATCH_UP_TIMEOUT).await.is_ok()
+        {
+            tokio::select! {
+                () = controllers.run() => {}
+                () = until_term_ends(&member, term) => {}
+            }
+        }
+        sleep(LEADER_INTERVAL).await;
+    }
+}
+
+async fn until_term_ends(member: &Member, term: u64) {
+    while member.leading_term() == Some(term) {
+        sleep(LEADER_INTERVAL).await;
+    }
+}
+
+/// The cluster, as the controllers see it.
+struct Leader {
+    node: Arc<Node>,
+    member: Arc<Member>,
+}
+
+impl Leader {
+    /// Returns the members, except those that `doctor` reports as `NodeDown`.
+    async fn running_members(&self, limit: Duration) -> Vec<NodeId> {
+        let (member, consensus) = (&self.member, &self.member.consensus);
+        let followers = consensus.followers(limit).await;
+        let (status, cluster) = (consensus.status(), consensus.cluster().borrow().clone());
+        let silence = member.silences();
+        let is_down = |id: NodeId| {
+            Reachability::new(id, Some(silence(id)), &status, followers.as_ref(), DOWN_AFTER).is_down()
+        };
+        let scaled_in = member.scaled_in(self.node.settings.cluster_size);
+        cluster.nodes.keys().copied().filter(|id| !is_down(*id) && !scaled_in.contains(id)).collect()
+    }
+}
+
+#[async_trait::async_trait]
+impl Cluster for Leader {
+    fn configs(&self) -> watch::Receiver<Arc<Config>> {
+        self.member.consensus.config()
+    }
+
+    fn check(&self, config: &Config, ops: &[Op]) -> Vec<Violation> {
+        let change = Change { base: config.revision, ops: ops.to_vec() };
+        // A bug in the check of one object must not block the others.
+        panics::catch(|| admission::violations(&self.node.catalog, config, &change)).unwrap_or_else(|panic| {
+            let message = format!("a bug at {} has ended the check. Please report it", panic.location());
+            panic.report(panics::Operation::Check);
+            vec![Violation { path: String::new(), message }]
+        })
+    }
+
+    async fn propose(
+        &self,
+        registry: &Name,
+        ops: Vec<Op>,
+        base: Revision,
+        message: String,
+    ) -> Result<Revision, Rejection> {
+        let consensus = &self.member.consensus;
+        let is_frozen = consensus.cluster().borrow().freeze.is_some();
+        if is_frozen || consensus.unconfirmed().is_some() {
+            return Err(Rejection::Unavailable);
+        }
+        let edit = controller_edit(registry, ops, base, message);
+        let author = edit.author.clone();
+        match Box::pin(consensus.change(edit, CHANGE_TIMEOUT)).await {
+            Ok(Outcome::Applied(revision) | Outcome::Unchanged(revision)) => {
+                tracing::info!(target: "audit", author, %revision, "changed");
+                Ok(revision)
+            }
+            Ok(Outcome::Conflict(_)) | Err(raft::Error::Conflict { .. }) => Err(Rejection::Outdated),
+            Err(error) if matches!(error.code(), Code::Unavailable | Code::Timeout | Code::Conflict) => {
+                tracing::debug!(author, %error, "the controller's change is repeated later");
+                Err(Rejection::Unavailable)
+            }
+            Err(error) => Err(Rejection::Invalid(error.to_string())),
+        }
+    }
+
+    async fn wait_until_served(&self, revision: Revision, limit: Duration) -> bool {
+        let limit = limit + self.member.consensus.distance_allowance();
+        let members = self.running_members(limit).await;
+        wait::for_members(&self.member, members, usize::MAX, Goal::Installed(revision), limit)
+            .await
+            .is_empty()
+    }
+}
