@@ -30,6 +30,20 @@ networkPolicy:
   #  - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}
   #    podSelector: {matchLabels: {app.kubernetes.io/name: prometheus}}
 
+# Allows the nodes to list and watch the EndpointSlices of all namespaces, for a registry of the type
+# kubernetes: see docs/recipes/kubernetes.md.
+discovery:
+  enabled: false
+
+# Adds a GatewayClass and the rights of the controller, and turns the setting http2_plain on: see
+# docs/recipes/gateway-api.md. It includes `discovery`, and needs the CRDs of the Gateway API. The
+# nodes can then read all Secrets of the cluster.
+gatewayApi:
+  enabled: false
+  # Change both for a second release in the same Kubernetes cluster.
+  className: phalanx
+  controller: phalanx.internal/gateway
+
 # The config and the traffic statistics.
 storage:
   size: 2Gi

@@ -17,6 +17,7 @@ replicas: 5
 service: {type: ClusterIP}
 storage: {class: fast}
 existingSecret: mine
+discovery: {enabled: true}
 networkPolicy:
   adminFrom: [{ipBlock: {cidr: 10.9.0.0/16}}]
 extraPorts: [5432]
@@ -30,7 +31,7 @@ settings:
 ";
 
 /// How often each string must occur when the chart is rendered with [`VALUES`].
-const EXPECTED: [(usize, &str); 12] = [
+const EXPECTED: [(usize, &str); 16] = [
     (1, r#"PHALANX_TRUSTED_PROXIES, value: "10.0.0.0/8,192.168.0.0/16""#),
     (1, r#"PHALANX_RATE_LIMIT_KEYS, value: "1000000""#),
     (1, r#"PHALANX_HTTP2_PLAIN, value: "on""#),
@@ -43,7 +44,24 @@ const EXPECTED: [(usize, &str); 12] = [
     (1, "{port: 5432, protocol: TCP}"),
     (1, "port: 5432, targetPort: 5432"),
     (2, "{port: 9000, protocol: TCP}"),
+    (1, "serviceAccountName: shop-phalanx"),
+    (1, "resources: [endpointslices]"),
+    (1, "verbs:"),
+    (0, "kind: GatewayClass"),
 ];
+
+/// How often each string must occur with `gatewayApi.enabled`.
+const EXPECTED_WITH_GATEWAY_API: [(usize, &str); 5] = [
+    (1, "automountServiceAccountToken: true"),
+    (1, "resources: [endpointslices]"),
+    (1, "- httproutes/status"),
+    (1, r#"controllerName: "phalanx.internal/gateway""#),
+    (1, r#"PHALANX_HTTP2_PLAIN, value: "on""#),
+];
+
+/// By default, the pods have no access to the API server.
+const EXPECTED_BY_DEFAULT: [(usize, &str); 2] =
+    [(1, "automountServiceAccountToken: false"), (0, "kind: ClusterRole")];
 
 /// Lints the chart, validates its objects against the schemas of Kubernetes, and checks that values
 /// reach the objects. Installs the tools that it needs.
@@ -60,17 +78,26 @@ pub(crate) fn check_chart(sh: &Shell) -> Result<()> {
     let changed = render().args(["--values", "-"]).stdin(VALUES).read()?;
     let temporary = sh.create_temp_dir()?;
     let folder = temporary.path();
-    sh.write_file(folder.join("default.yaml"), render().read()?)?;
+    let default = render().read()?;
+    sh.write_file(folder.join("default.yaml"), &default)?;
     sh.write_file(folder.join("changed.yaml"), &changed)?;
     cmd!(sh, "kubernetes-validate --strict {folder}/default.yaml {folder}/changed.yaml").run()?;
 
-    for (expected, text) in EXPECTED {
-        let found = changed.matches(text).count();
-        ensure!(found == expected, "the rendered chart has `{text}` {found} times instead of {expected}");
-    }
+    check_counts(&default, &EXPECTED_BY_DEFAULT)?;
+    check_counts(&changed, &EXPECTED)?;
+    // `kubernetes-validate` has no schema for a GatewayClass.
+    check_counts(&render().args(["--set", "gatewayApi.enabled=true"]).read()?, &EXPECTED_WITH_GATEWAY_API)?;
     for wrong in ["joinSecret=short", "replicaCount=5", "service.port=80", "extraPorts={9000}"] {
         let rendered = render().args(["--set", wrong]).ignore_status().output()?;
         ensure!(!rendered.status.success(), "the chart accepts {wrong}");
+    }
+    Ok(())
+}
+
+fn check_counts(rendered: &str, counts: &[(usize, &str)]) -> Result<()> {
+    for &(expected, text) in counts {
+        let found = rendered.matches(text).count();
+        ensure!(found == expected, "the rendered chart has `{text}` {found} times instead of {expected}");
     }
     Ok(())
 }

@@ -25,6 +25,8 @@ Load balancers need the time in shutdown_delay to notice that a node stops. */}}
   "join_secret_file" "/secrets/join-secret"
   "cluster_size" $replicas
   "shutdown_delay" "5s" }}
+{{- /* A GRPCRoute on an HTTP listener needs HTTP/2 without TLS. */}}
+{{- if .Values.gatewayApi.enabled }}{{ $_ := set $settings "http2_plain" true }}{{ end }}
 {{- /* With null, `helm upgrade --reuse-values` takes a setting back. */}}
 {{- range $setting, $value := .Values.settings }}
 {{- if not (kindIs "invalid" $value) }}{{ $_ := set $settings $setting $value }}{{ end }}
@@ -50,7 +52,12 @@ spec:
       {{- end }}
     spec:
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
+      {{- if or .Values.discovery.enabled .Values.gatewayApi.enabled }}
+      serviceAccountName: {{ $name }}
+      automountServiceAccountToken: true
+      {{- else }}
       automountServiceAccountToken: false
+      {{- end }}
       enableServiceLinks: false
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
