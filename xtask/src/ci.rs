@@ -48,7 +48,7 @@ pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
     let mut checks = args.checks.clone();
     if checks.is_empty() {
         checks.extend(Check::value_variants().iter().filter(|check| **check != Check::Advisories));
-        if !tools::can_install_helm(sh) {
+        if !tools::can_install(sh, Tool::Helm) {
             checks.retain(|check| *check != Check::Chart);
             eprintln!("SKIPPED chart: neither helm nor micromamba is in PATH");
         }

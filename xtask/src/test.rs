@@ -16,14 +16,17 @@ use crate::{
 };
 
 /// The tools that the ignored tests need.
-const TOOLS: [Tool; 15] = [
+const TOOLS: [Tool; 18] = [
     Tool::Nextest,
     Tool::Chromium,
+    Tool::Consul,
     Tool::Curl,
     Tool::Envoy,
+    Tool::Etcd,
     Tool::Fuse,
     Tool::Iproute,
     Tool::Knot,
+    Tool::KubeApiserver,
     Tool::KubernetesApi,
     Tool::Openssl,
     Tool::Pebble,
@@ -41,7 +44,10 @@ const FUSE_TESTS: &str = "package(chaos) & test(/^(disk::tests|full|power|slow):
 /// The tests that run a node under strace.
 const STRACE_TESTS: &str = "package(tests) & test(/^budgets::.*system_calls|^io_uring::/)";
 /// The tests that create a network namespace, inside a user namespace.
-const UNSHARE_TESTS: &str = "package(tests) & test(/^demo::|^acme::dns::|^floating::/)";
+const UNSHARE_TESTS: &str =
+    "package(tests) & test(/^demo::|^acme::dns::|^floating::|^gateway_api::|^registries::/)";
+/// The tests that need programs from conda-forge.
+const CONDA_TESTS: &str = "package(tests) & test(/^gateway_api::|^registries::/)";
 /// The tests that fail without io_uring.
 const IO_URING_TESTS: &str = "test(with_io_uring)";
 
@@ -86,10 +92,14 @@ fn run_quick(sh: &Shell, args: &Args) -> Result<()> {
 }
 
 fn run_all(sh: &Shell, args: &Args) -> Result<()> {
-    let binaries = prepare(sh, &TOOLS)?;
+    let available: Vec<Tool> = TOOLS.into_iter().filter(|tool| tools::can_install(sh, *tool)).collect();
+    let no_conda =
+        (available.len() < TOOLS.len()).then_some("installing kube-apiserver and consul needs micromamba");
+    let binaries = prepare(sh, &available)?;
     let no_containers = why_no_containers(sh, args);
     let no_iptables = no_containers.is_none().then(|| why_no_iptables(sh)).flatten();
     let skips = [
+        (CONDA_TESTS, no_conda),
         (FUSE_TESTS, why_no_fuse()),
         (IO_URING_TESTS, io_uring::why_unavailable()),
         (STRACE_TESTS, why_no_strace(sh)),

@@ -22,6 +22,7 @@ pub(crate) enum Tool {
     CargoDeb,
     CargoGenerateRpm,
     Chromium,
+    Consul,
     Curl,
     Deny,
     /// With the Python packages of `tests/requirements-envoy.txt`, in `$PHALANX_TOOLS/envoy`.
@@ -34,6 +35,7 @@ pub(crate) enum Tool {
     Keepalived,
     /// With kdig and knsupdate.
     Knot,
+    KubeApiserver,
     /// The OpenAPI document of Kubernetes, as a large real input.
     KubernetesApi,
     Machete,
@@ -82,6 +84,7 @@ impl Tool {
             Self::CargoDeb => cargo("cargo-deb", "3.8.0"),
             Self::CargoGenerateRpm => cargo("cargo-generate-rpm", "0.21.1"),
             Self::Chromium => debian(&["chromium", "fonts-dejavu-core"], &["usr/lib/chromium/chromium"]),
+            Self::Consul => Source::Conda { package: "consul", version: "1.7", program: "consul" },
             Self::Curl => debian(&["curl"], &["usr/bin/curl"]),
             Self::Deny => cargo("cargo-deny", "0.19.0"),
             Self::Envoy => pip("tests/requirements-envoy.txt", "envoy", &["envoy/_bin/envoy"]),
@@ -93,6 +96,9 @@ impl Tool {
             Self::Keepalived => debian(&["keepalived"], &["usr/sbin/keepalived"]),
             Self::Knot => {
                 debian(&["knot", "knot-dnsutils"], &["usr/sbin/knotd", "usr/bin/kdig", "usr/bin/knsupdate"])
+            }
+            Self::KubeApiserver => {
+                Source::Conda { package: "kubernetes-server", version: "1.34", program: "kube-apiserver" }
             }
             Self::KubernetesApi => Source::DebianData("golang-k8s-kube-openapi-dev"),
             Self::Machete => cargo("cargo-machete", "0.9.1"),
@@ -134,9 +140,10 @@ pub(crate) fn install(sh: &Shell, tools: &[Tool]) -> Result<()> {
     Ok(())
 }
 
-/// True if [`install`] can provide Helm. Debian has no package for it.
-pub(crate) fn can_install_helm(sh: &Shell) -> bool {
-    is_in_path(sh, "helm") || is_in_path(sh, "micromamba")
+/// False if a tool comes from conda-forge, and neither its program nor micromamba is in `PATH`.
+pub(crate) fn can_install(sh: &Shell, tool: Tool) -> bool {
+    let Source::Conda { program, .. } = tool.source() else { return true };
+    is_in_path(sh, program) || is_in_path(sh, "micromamba")
 }
 
 /// Returns the directory in which tools are installed.
