@@ -54,6 +54,8 @@ fn broken_field_rule(parent: &str, name: &str, schema: &Value) -> Option<String>
         "for" if duration => "an expiry is `ttl`",
         "max" if duration && parent != "Backoff" => "an expiry is `ttl` or `lifetime`",
         "when" if is_object => "`when` is an expression; structured conditions are `match`",
+        // It is a registry's only setting for TLS.
+        "ca" if parent == "Registry" => return None,
         "ca" if !parent.to_lowercase().ends_with("tls") => "a CA belongs into `tls`",
         _ if is_duration(name) && !duration && !is_object => "use `model::duration::Text`",
         _ if is_size(name) && !size => "use `model::size::Text`",

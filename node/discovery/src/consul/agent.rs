@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use base::percent::encode_component;
 use bytes::Bytes;
 use gateway_core::outside::{Connector, HttpClient, RequestOptions};
-use http::{HeaderValue, Request, Response};
+use http::{HeaderValue, Request, Response, StatusCode};
 use resolver::Resolver;
 use tokio::{
     sync::{Semaphore, watch},
@@ -26,6 +26,9 @@ const GRACE: Duration = Duration::from_secs(10);
 /// The minimum time between two queries for a service, which keeps them below 10 a second.
 const QUERY_INTERVAL: Duration = Duration::from_millis(120);
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
+const HEALTH_PATH: &str = "/v1/health/service/";
+/// Answers 403 if the client may not read a service. [`HEALTH_PATH`] answers with an empty list then.
+const PERMISSION_PATH: &str = "/v1/agent/health/service/name/";
 
 /// The connections to one agent. The registries of several datacenters can share it.
 pub(crate) struct Agent {
@@ -94,16 +97,19 @@ impl Drop for Subscription {
 impl Subscription {
     /// Returns the instances when they have changed, or when the agent ends the query.
     pub(super) async fn next_answer(&mut self) -> Result<Vec<TaggedInstance>, String> {
-        let response = self.query().await;
         // After a failure the index stays 0, so that a recovery shows at once.
         let previous = std::mem::take(&mut self.index);
-        let (index, entries) = health::read(&response?, self.access.token.is_some())?;
+        let (index, entries) = health::read(&self.query(HEALTH_PATH, previous).await?)?;
+        if entries.is_empty() && self.query(PERMISSION_PATH, 0).await?.status() == StatusCode::FORBIDDEN {
+            return Err(health::HIDDEN.to_owned());
+        }
         let instances = health::resolve(entries, &self.agent.resolver).await?;
         self.index = if index < previous { 0 } else { index };
         Ok(instances)
     }
 
-    async fn query(&mut self) -> Result<Response<Bytes>, String> {
+    /// Sends a query, which blocks unless `index` is 0.
+    async fn query(&mut self, path: &str, index: u64) -> Result<Response<Bytes>, String> {
         let agent = self.agent.clone();
         loop {
             sleep_until(self.not_before).await;
@@ -113,28 +119,28 @@ impl Subscription {
             let wait = if takes_turns { WAIT_IN_TURNS } else { WAIT };
             let options = RequestOptions {
                 ca: self.access.ca.as_deref(),
-                timeout: if self.index == 0 { GRACE } else { wait + GRACE },
+                timeout: if index == 0 { GRACE } else { wait + GRACE },
                 bytes_max: RESPONSE_BYTES_MAX,
                 is_repeatable: true,
             };
-            let request = self.request(wait)?;
+            let request = self.request(path, index, wait)?;
             tokio::select! {
                 response = agent.client.send(request, options) => return response.map_err(|error| error.to_string()),
                 // A long query gives up its connection, or a new service would wait for its end.
-                () = agent.until_crowded(), if !takes_turns && self.index > 0 => {}
+                () = agent.until_crowded(), if !takes_turns && index > 0 => {}
             }
         }
     }
 
-    fn request(&self, wait: Duration) -> Result<Request<Bytes>, String> {
+    fn request(&self, path: &str, index: u64, wait: Duration) -> Result<Request<Bytes>, String> {
         let mut parameters = Vec::new();
-        if self.index > 0 {
-            parameters.push(format!("index={}&wait={}s", self.index, wait.as_secs()));
+        if index > 0 {
+            parameters.push(format!("index={index}&wait={}s", wait.as_secs()));
         }
         parameters
             .extend(self.access.datacenter.as_deref().map(|name| format!("dc={}", encode_component(name))));
         let (base, service) = (&self.agent.url, encode_component(&self.service));
-        let url = format!("{base}/v1/health/service/{service}?{}", parameters.join("&"));
+        let url = format!("{base}{path}{service}?{}", parameters.join("&"));
         let mut request = Request::get(url.trim_end_matches('?'));
         if let Some(token) = &self.access.token {
             let mut value =
@@ -156,13 +162,13 @@ mod tests {
     use super::*;
 
     /// Answers one query, and returns its head.
-    async fn answer(listener: &TcpListener, index: u64, body: &str) -> String {
+    async fn answer(listener: &TcpListener, status: u16, index: u64, body: &str) -> String {
         let (mut stream, mut head) = (listener.accept().await.unwrap().0, Vec::new());
         while !head.ends_with(b"\r\n\r\n") {
             head.push(stream.read_u8().await.unwrap());
         }
         let response =
-            format!("HTTP/1.1 200 OK\r\nconnection: close\r\nx-consul-index: {index}\r\n\r\n{body}");
+            format!("HTTP/1.1 {status} X\r\nconnection: close\r\nx-consul-index: {index}\r\n\r\n{body}");
         stream.write_all(response.as_bytes()).await.unwrap();
         String::from_utf8(head).unwrap()
     }
@@ -175,19 +181,37 @@ mod tests {
         let access = Arc::new(Access { token: Some("t0ken\n".to_owned()), ..Access::default() });
         let mut billing = agent.subscribe(&access, "billing".to_owned());
         let mut crowd = Vec::new();
+        let one = r#"[{"Node": {"Address": "10.0.0.1"}, "Service": {"Port": 80}}]"#;
         for (others, query, index, body) in [
-            (0, "", 7, "[]"),
-            (0, "?index=7&wait=30s", 3, "[]"),
-            (0, "", 3, "[]"),
+            (0, "", 7, one),
+            (0, "?index=7&wait=30s", 3, one),
+            (0, "", 3, one),
             (CONNECTIONS_MAX, "?index=3&wait=1s", 4, "nonsense"),
-            (0, "", 4, "[]"),
+            (0, "", 4, one),
         ] {
             crowd.resize_with(others, || agent.subscribe(&access, "other".to_owned()));
             let (result, head) =
-                tokio::join!(Box::pin(billing.next_answer()), answer(&listener, index, body));
+                tokio::join!(Box::pin(billing.next_answer()), answer(&listener, 200, index, body));
             assert!(head.starts_with(&format!("GET /v1/health/service/billing{query} ")), "{head}");
             assert!(head.contains("x-consul-token: t0ken\r\n"));
-            assert_eq!(result.is_ok(), body == "[]");
+            assert_eq!(result.is_ok(), body == one);
+        }
+    }
+
+    #[tokio::test]
+    async fn an_empty_list_is_a_failure_if_the_service_may_not_be_read() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let agent =
+            Arc::new(Agent::new(&format!("http://{}", listener.local_addr().unwrap()), Connector::default()));
+        let mut billing = agent.subscribe(&Arc::default(), "billing".to_owned());
+        for status in [403, 404] {
+            let answers = async {
+                answer(&listener, 200, 7, "[]").await;
+                answer(&listener, status, 0, "").await
+            };
+            let (result, head) = tokio::join!(Box::pin(billing.next_answer()), answers);
+            assert!(head.starts_with("GET /v1/agent/health/service/name/billing "), "{head}");
+            assert_eq!(result.is_ok(), status == 404);
         }
     }
 }

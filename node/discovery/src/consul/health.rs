@@ -12,6 +12,8 @@ use serde::Deserialize;
 /// The maximum number of concurrent lookups for the host names of one service.
 const LOOKUPS_MAX: usize = 16;
 const UNREADABLE: &str = "the response is not that of a Consul agent";
+/// Consul answers 200, and leaves out the instances that a client may not read.
+pub(super) const HIDDEN: &str = "Consul's ACLs hide the instances; `token` needs service:read and node:read";
 
 /// One instance, with its node and the checks of both.
 #[derive(Debug, Deserialize)]
@@ -59,7 +61,7 @@ pub(super) struct TaggedInstance {
 }
 
 /// Returns the index and the entries of a response.
-pub(super) fn read(response: &Response<Bytes>, has_token: bool) -> Result<(u64, Vec<Entry>), String> {
+pub(super) fn read(response: &Response<Bytes>) -> Result<(u64, Vec<Entry>), String> {
     let (status, body) = (response.status(), response.body());
     if status != StatusCode::OK {
         let text = String::from_utf8_lossy(&body[..body.len().min(200)]);
@@ -68,12 +70,8 @@ pub(super) fn read(response: &Response<Bytes>, has_token: bool) -> Result<(u64, 
     let header = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok());
     let index: u64 = header("x-consul-index").and_then(|index| index.parse().ok()).ok_or(UNREADABLE)?;
     let entries: Vec<Entry> = serde_json::from_slice(body).map_err(|_| UNREADABLE)?;
-    // Consul answers 200, and leaves out the instances that a client may not read. It admits that
-    // only to a client with a token, and only since version 1.11.
-    let may_be_hidden = header("x-consul-results-filtered-by-acls") == Some("true")
-        || (!has_token && header("x-consul-default-acl-policy") == Some("deny"));
-    if entries.is_empty() && may_be_hidden {
-        return Err("Consul's ACLs hide the instances; `token` needs service:read and node:read".to_owned());
+    if entries.is_empty() && header("x-consul-results-filtered-by-acls") == Some("true") {
+        return Err(HIDDEN.to_owned());
     }
     Ok((index, entries))
 }
@@ -157,7 +155,7 @@ mod tests {
             entry("10.0.0.4", 80, "passing", "v1"),
             entry("10.0.0.5", 0, "passing", "v2"),
         ]);
-        let (index, entries) = read(&response(200, ("a", "b"), &body.to_string()), false).unwrap();
+        let (index, entries) = read(&response(200, ("a", "b"), &body.to_string())).unwrap();
         let instances = resolve(entries, &Resolver::default()).await.unwrap();
         let selected = select(&instances, &["v2".to_owned(), "eu".to_owned()]);
         let texts: Vec<_> = selected
@@ -170,18 +168,17 @@ mod tests {
 
     #[test]
     fn a_refusal_or_nonsense_is_no_empty_answer() {
-        let denies = ("x-consul-default-acl-policy", "deny");
-        assert!(read(&response(200, denies, "[]"), true).unwrap().1.is_empty());
-        for (status, header, body, has_token) in [
-            (200, denies, "[]", false),
-            (200, ("x-consul-results-filtered-by-acls", "true"), "[]", true),
-            (403, denies, "ACL not found", true),
-            (200, denies, "null", true),
-            (200, denies, "[{}]", true),
-            (200, denies, "", true),
+        let other = ("a", "b");
+        assert!(read(&response(200, other, "[]")).unwrap().1.is_empty());
+        for (status, header, body) in [
+            (200, ("x-consul-results-filtered-by-acls", "true"), "[]"),
+            (403, other, "ACL not found"),
+            (200, other, "null"),
+            (200, other, "[{}]"),
+            (200, other, ""),
         ] {
-            assert!(read(&response(status, header, body), has_token).is_err(), "{status} {header:?} {body}");
+            assert!(read(&response(status, header, body)).is_err(), "{status} {header:?} {body}");
         }
-        assert!(read(&Response::new(Bytes::from("[]")), true).is_err());
+        assert!(read(&Response::new(Bytes::from("[]"))).is_err());
     }
 }
