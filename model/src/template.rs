@@ -1,5 +1,7 @@
 //! Path templates, such as `/users/{id}` and `/files/{path...}`, and strings with expressions.
 
+use serde::de::IgnoredAny;
+
 /// A segment of a path template.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Segment<'t> {
@@ -88,6 +90,13 @@ fn segment(text: &str) -> Segment<'_> {
     }
 }
 
+/// Returns the string with expressions that yields exactly this text.
+pub fn escape(text: &str) -> String {
+    // The data plane takes a JSON object or array literally, but not a JSON string.
+    let is_json = text.starts_with(['[', '{']) && serde_json::from_str::<IgnoredAny>(text).is_ok();
+    if is_json { text.to_owned() } else { text.replace('{', "{{").replace('}', "}}") }
+}
+
 /// Returns the text with an `x` in place of each expression.
 pub fn without_expressions(text: &str) -> String {
     let mut literal = String::with_capacity(text.len());
@@ -145,6 +154,14 @@ mod tests {
         };
         assert_eq!((find("id", "/a/7/b/c"), find("rest", "/a/7/b/c")), (Some("7"), Some("b/c")));
         assert_eq!((find("rest", "/a/7/"), find("a", "/a/7/")), (Some(""), None));
+    }
+
+    #[test]
+    fn braces_are_escaped_except_in_json_objects_and_arrays() {
+        assert_eq!(escape("{a} b"), "{{a}} b");
+        assert_eq!(escape(r#""{request.host}""#), r#""{{request.host}}""#);
+        assert_eq!(escape(r#" {"a": 1}"#), r#" {{"a": 1}}"#);
+        assert_eq!(escape(r#"{"a": "{b}"}"#), r#"{"a": "{b}"}"#);
     }
 
     #[test]

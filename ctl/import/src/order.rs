@@ -310,7 +310,7 @@ fn prefix_to_regex(rule: &mut Rule) -> Option<()> {
     };
     *path = Path::Regex(regex::escape(old) + rest);
     rule.treatment.rewrite =
-        Rewrite::Parts(format!("{}{slash}{}", text::escape_template(new), text::group("1")));
+        Rewrite::Parts(format!("{}{slash}{}", model::template::escape(new), text::group("1")));
     Some(())
 }
 

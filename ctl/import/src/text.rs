@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use model::duration;
+use model::{duration, template};
 
 /// The maximum length of a generated name.
 const NAME_CHARS_MAX: usize = 80;
@@ -42,13 +42,6 @@ pub(crate) fn literal(text: &str) -> String {
     }
 }
 
-/// Escapes a string for a template field, so that braces are not read as expressions.
-pub(crate) fn escape_template(text: &str) -> String {
-    // A value that is JSON contains no expressions.
-    let is_json = serde_json::from_str::<serde_json::Value>(text).is_ok();
-    if is_json { text.to_owned() } else { text.replace('{', "{{").replace('}', "}}") }
-}
-
 /// Returns the expression for a numbered or named capture group of the route's regex.
 pub(crate) fn group(name: &str) -> String {
     format!("{{request.params['{name}']}}")
@@ -58,7 +51,7 @@ pub(crate) fn group(name: &str) -> String {
 /// other variables or no leading slash.
 pub(crate) fn translate_replacement(path: &str) -> Option<String> {
     let mut parts = path.split('$');
-    let mut text = escape_template(parts.next().filter(|start| start.starts_with('/'))?);
+    let mut text = template::escape(parts.next().filter(|start| start.starts_with('/'))?);
     for part in parts {
         let (number, rest) = part.split_at_checked(1)?;
         number.parse::<u8>().ok().filter(|number| *number > 0)?;
@@ -113,7 +106,5 @@ mod tests {
             assert_eq!(literal(text), want);
         }
         assert_eq!((shell("/a/b.pem"), shell("a'; rm")), ("/a/b.pem".to_owned(), r"'a'\''; rm'".to_owned()));
-        assert_eq!(escape_template("{a} b"), "{{a}} b");
-        assert_eq!(escape_template(r#"{"a":1}"#), r#"{"a":1}"#);
     }
 }

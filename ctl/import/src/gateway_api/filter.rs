@@ -7,7 +7,6 @@ use crate::{
     field::put,
     node::Node,
     rule::{Headers, Rewrite, Rule},
-    text::escape_template,
 };
 
 impl Manifests<'_> {
@@ -76,7 +75,7 @@ fn headers(changes: Option<&Node>, to: &mut Headers) {
     for (field, values) in [("set", &mut to.set), ("add", &mut to.add)] {
         for header in changes.list(field) {
             if let (Some(name), Some(value)) = (header.text("name"), header.text("value")) {
-                values.insert(name.to_ascii_lowercase(), escape_template(value));
+                values.insert(name.to_ascii_lowercase(), model::template::escape(value));
             }
         }
     }

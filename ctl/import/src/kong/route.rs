@@ -204,8 +204,9 @@ fn regex(found: &str, is_stripped: bool, base: &str, rule: &mut Rule) -> (Path, 
     // Kong strips the matched part, which is the whole path for such expressions.
     let covers_all = found.ends_with('$') || found.ends_with(".*") || found.ends_with(".+");
     let (found, rest) = (found.trim_start_matches('^'), text::group("rest"));
-    let parts =
-        |regex: String, new: String| (Path::Regex(regex), Rewrite::Parts(text::escape_template(base) + &new));
+    let parts = |regex: String, new: String| {
+        (Path::Regex(regex), Rewrite::Parts(model::template::escape(base) + &new))
+    };
     match (is_stripped, base.is_empty()) {
         (false, true) => (Path::Regex(whole), Rewrite::None),
         (false, false) => parts(format!("(?<rest>{whole})"), rest),

@@ -168,7 +168,7 @@ fn redirect(status: u16, url: &str, rule: &mut Rule) -> Option<Value> {
         // The redirect prepends a prefix to the request path.
         (Some(before), [condition]) if path::is_normal(before) && !before.contains('$') => {
             condition.path = Path::Regex(format!("(?<path>{})", condition.path.to_regex()));
-            text::escape_template(before.trim_end_matches('/')) + &text::group("path")
+            model::template::escape(before.trim_end_matches('/')) + &text::group("path")
         }
         (None, _) if path.is_empty() => "/".to_owned(),
         (None, [condition]) if rewrite::has_groups(&condition.path, path) => {

@@ -1,13 +1,12 @@
 //! Values with variables.
 
 use super::{Scope, directives};
-use crate::text::escape_template;
 
 /// Translates a value to a template with expressions. Returns `None` if a variable has no
 /// equivalent.
 pub(super) fn translate(value: &str) -> Option<String> {
     if !value.contains('$') {
-        return Some(escape_template(value));
+        return Some(model::template::escape(value));
     }
     let mut text = String::new();
     let mut rest = value;

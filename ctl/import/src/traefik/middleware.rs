@@ -16,7 +16,7 @@ use crate::{
     field::put,
     node::Node,
     rule::{Headers, Rule},
-    text::{burst, escape_template, milliseconds},
+    text::{burst, milliseconds},
 };
 
 /// The option that finds the client's address behind proxies, with its replacement.
@@ -204,7 +204,7 @@ impl Traefik<'_> {
                 match value.as_text().unwrap_or_default() {
                     "" => headers.remove.push(name.to_owned()),
                     host if name == "host" => treatment.host = Some(host.to_ascii_lowercase()),
-                    value => drop(headers.set.insert(name.to_owned(), escape_template(value))),
+                    value => drop(headers.set.insert(name.to_owned(), model::template::escape(value))),
                 }
             }
         }
@@ -238,7 +238,7 @@ impl Traefik<'_> {
             ("permissionspolicy", "permissions-policy"),
         ] {
             if let Some(value) = config.text(field) {
-                set(name, escape_template(value));
+                set(name, model::template::escape(value));
             }
         }
         if config.is_on("sslredirect") {

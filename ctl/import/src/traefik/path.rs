@@ -40,7 +40,10 @@ pub(super) fn change(kind: &str, config: &Node, rule: &mut Rule) -> Option<()> {
             if !rest.is_empty() && !rest.starts_with('/') {
                 return None;
             }
-            rule.treatment.request.set.insert("x-forwarded-prefix".to_owned(), text::escape_template(prefix));
+            rule.treatment
+                .request
+                .set
+                .insert("x-forwarded-prefix".to_owned(), model::template::escape(prefix));
             rest.to_owned()
         }
     };

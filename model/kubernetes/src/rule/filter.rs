@@ -1,10 +1,8 @@
 //! Translates the filters of rules and backends. Values are passed on as they are where the checks of
 //! the generated objects verify them.
 
-use serde::{
-    Deserialize,
-    de::{DeserializeOwned, IgnoredAny},
-};
+use model::template;
+use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
 use super::{References, set};
@@ -107,17 +105,10 @@ fn headers(modifier: &HeaderModifier) -> Value {
     for (field, headers) in [("set", &modifier.set), ("add", &modifier.add)] {
         // Of entries with the same name, the first counts.
         for header in headers.iter().rev() {
-            changes[field][header.name.to_ascii_lowercase()] = literal(&header.value).into();
+            changes[field][header.name.to_ascii_lowercase()] = template::escape(&header.value).into();
         }
     }
     changes
-}
-
-/// Returns the template that yields exactly this text.
-fn literal(text: &str) -> String {
-    // The data plane takes a JSON object or array literally, but not a JSON string.
-    let is_json = text.starts_with(['[', '{']) && serde_json::from_str::<IgnoredAny>(text).is_ok();
-    if is_json { text.to_owned() } else { text.replace('{', "{{").replace('}', "}}") }
 }
 
 /// Translates an HTTPPathModifier, or returns null if there is none.
@@ -178,15 +169,4 @@ fn cors(filter: &Value) -> Value {
         json!(filter["maxAge"].as_u64().map(|age| format!("{}s", age.min(CORS_AGE_MAX_S)))),
     );
     policy
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn braces_are_escaped_except_in_json_objects_and_arrays() {
-        assert_eq!(literal(r#""{request.host}""#), r#""{{request.host}}""#);
-        assert_eq!(literal(r#"{"a": "{b}"}"#), r#"{"a": "{b}"}"#);
-    }
 }
