@@ -1,22 +1,20 @@
-//! Translates manifests of the Kubernetes Gateway API. Phalanx has the same rules for matches and
-//! precedence.
+//! Translates manifests of the Kubernetes Gateway API. The crate `kubernetes` translates each rule, as
+//! it does for the controller. This module adds names, DNS targets, the order and the report.
 
 mod attached;
-mod filter;
+mod fields;
 mod listeners;
+mod rules;
 mod tcp;
 
-use model::Kind;
-use serde_json::{Map, Value, json};
+use kubernetes::{ResourceKind, hostname};
 
+use self::rules::Translator;
 use crate::{
-    Error, Imported, Options,
-    field::put,
-    host,
+    Error, Imported, Options, host,
     node::Node,
     order,
     output::{Output, Source},
-    path::Path,
     rule::{Condition, Rule},
 };
 
@@ -54,7 +52,8 @@ pub fn gateway_api(file: &str, text: &str, options: &Options) -> Result<Imported
     let mut rules = Vec::new();
     for (kind, route) in manifests.objects.clone() {
         match kind {
-            "HTTPRoute" | "GRPCRoute" => rules.extend(manifests.route(kind, route)),
+            "HTTPRoute" => rules.extend(manifests.route(ResourceKind::HttpRoute, route)),
+            "GRPCRoute" => rules.extend(manifests.route(ResourceKind::GrpcRoute, route)),
             "TLSRoute" | "TCPRoute" => manifests.tcp(kind, route),
             "Ingress" => {
                 let text = "convert the Ingress to the Gateway API with `ingress2gateway print`";
@@ -92,7 +91,7 @@ fn refers_to(reference: &Node, from: &Node, to: &Node) -> bool {
 
 impl<'m> Manifests<'m> {
     /// Returns a rule for each match of a route.
-    fn route(&mut self, kind: &str, route: &'m Node) -> Vec<Rule> {
+    fn route(&mut self, kind: ResourceKind, route: &'m Node) -> Vec<Rule> {
         let Some(spec) = route.get("spec") else { return Vec::new() };
         let Some(listeners) = self.listeners(route, spec) else { return Vec::new() };
         let protocols: Vec<&str> =
@@ -116,138 +115,24 @@ impl<'m> Manifests<'m> {
                 continue;
             };
             rule.hosts.clone_from(hosts);
-            self.backends(kind, route, node, &mut rule);
+            Translator { output: &mut self.output, route, node, rule: &mut rule }.translate(kind);
             self.check_attached(route, node, &listeners, &mut rule);
-            let matches =
-                node.list("matches").iter().map(|node| condition(kind, node, &mut rule)).collect::<Vec<_>>();
-            let matches = if matches.is_empty() { vec![Condition::new(Path::ANY)] } else { matches };
-            for (index, condition) in matches.into_iter().enumerate() {
-                let mut rule = Rule { is_synthetic: index > 0, ..rule.clone() };
-                rule.conditions = vec![Condition { scheme, ..condition }];
-                self.filters(route, node, &mut rule);
-                if !rule.treatment.forwards() && !rule.treatment.responds_directly() {
-                    // The Gateway API requires a 500 for rules without backends.
-                    rule.treatment.answer("respond", json!({"status": 500}));
-                }
-                rules.push(rule);
+            for (index, condition) in std::mem::take(&mut rule.conditions).into_iter().enumerate() {
+                let conditions = vec![Condition { scheme, ..condition }];
+                rules.push(Rule { is_synthetic: index > 0, conditions, ..rule.clone() });
             }
-            self.output.report_unread("the rule", node, &["group", "kind"], &[rule.origin()]);
+            self.output.report_unread("the rule", node, &[], &[rule.origin()]);
         }
         rules
-    }
-
-    /// Adds the upstreams for the backends of a rule.
-    fn backends(&mut self, kind: &str, route: &Node, node: &Node, rule: &mut Rule) {
-        let mut upstreams: Vec<Value> = Vec::new();
-        for backend in node.list("backendRefs") {
-            let upstream =
-                self.backend(route, backend, if kind == "GRPCRoute" { Some("http2") } else { None });
-            upstreams.push(json!({"upstream": upstream, "weight": backend.number("weight").unwrap_or(1)}));
-            if let Some(kind) =
-                backend.text("kind").filter(|kind| !matches!(*kind, "Service" | "ServiceImport"))
-            {
-                rule.close(
-                    &backend.position,
-                    format!("the backend is a `{kind}`. Name its servers in `targets`"),
-                );
-            }
-            if !backend.list("filters").is_empty() {
-                rule.close(
-                    &backend.position,
-                    "filters of a single backend: use `request` and `response` of an entry in `upstreams`",
-                );
-            }
-        }
-        let mut timeout = Map::new();
-        for (field, from) in [("request", "request"), ("attempt", "backendRequest")] {
-            let time =
-                node.get("timeouts").and_then(|timeouts| timeouts.text(from)).filter(|time| *time != "0s");
-            timeout.extend(time.map(|time| (field.to_owned(), json!(time))));
-        }
-        if !timeout.is_empty() {
-            rule.treatment.action.insert("timeout".to_owned(), Value::Object(timeout));
-        }
-        match &upstreams[..] {
-            _ if upstreams.iter().all(|upstream| upstream["weight"] == 0) => {}
-            [only] => drop(rule.treatment.action.insert("upstream".to_owned(), only["upstream"].clone())),
-            _ => drop(rule.treatment.action.insert("upstreams".to_owned(), Value::Array(upstreams))),
-        }
-    }
-
-    /// Returns the name of the upstream for a backend.
-    fn backend(&mut self, route: &Node, backend: &Node, protocol: Option<&str>) -> String {
-        let service = backend.text("name").unwrap_or("backend");
-        let namespace = backend.text("namespace").or_else(|| namespace(route)).unwrap_or("default");
-        let port = backend.number("port").unwrap_or(80);
-        let domain = if backend.text("kind") == Some("ServiceImport") { "clusterset" } else { "cluster" };
-        let target = format!("{service}.{namespace}.svc.{domain}.local:{port}");
-        let mut upstream = json!({"targets": [{"address": target}]});
-        put(&mut upstream, "protocol", protocol);
-        let text = "targets have the names of services in the Kubernetes cluster. Nodes outside of it need other addresses";
-        self.output.report_step(&backend.position, text);
-        self.output.share(Kind::Upstream, service, upstream, &backend.position)
     }
 }
 
 /// Returns the hosts that match both the route and its listeners. Returns `None` if there are none.
 fn hosts(spec: &Node, listeners: &[&Node]) -> Option<Vec<String>> {
     let own: Vec<String> = spec.texts("hostnames").iter().map(|host| host::normalize(host)).collect();
-    let of_listeners: Vec<String> = listeners
-        .iter()
-        .map(|listener| listener.text("hostname").map_or_else(|| host::ANY.to_owned(), host::normalize))
-        .collect();
-    if of_listeners.iter().any(|host| host == host::ANY) || of_listeners.is_empty() {
-        return Some(own);
-    }
-    if own.is_empty() {
-        return Some(of_listeners);
-    }
-    let pairs =
-        own.iter().flat_map(|own| of_listeners.iter().filter_map(move |host| host::intersect(own, host)));
-    let mut hosts: Vec<String> = pairs.map(str::to_owned).collect();
-    hosts.sort();
-    hosts.dedup();
-    (!hosts.is_empty()).then_some(hosts)
-}
-
-/// Translates a match.
-fn condition(kind: &str, node: &Node, rule: &mut Rule) -> Condition {
-    let mut condition = Condition::new(Path::ANY);
-    if kind == "GRPCRoute" {
-        let method = node.get("method");
-        let part = |field| method.and_then(|method: &Node| method.text(field));
-        condition.path = match (part("service"), part("method")) {
-            (Some(service), Some(method)) => Path::Exact(format!("/{service}/{method}")),
-            (Some(service), None) => Path::Below(format!("/{service}")),
-            (None, Some(method)) => Path::Template(format!("/{{service}}/{method}")),
-            (None, None) => Path::ANY,
-        };
-        if part("type") == Some("RegularExpression") {
-            let text = |field| part(field).unwrap_or("[^/]+");
-            condition.path = Path::Regex(format!("/{}/{}", text("service"), text("method")));
-        }
-    } else if let Some(path) = node.get("path") {
-        let value = path.text("value").unwrap_or("/");
-        condition.path = match path.text("type").unwrap_or("PathPrefix") {
-            "Exact" => Path::Exact(value.to_owned()),
-            "RegularExpression" => Path::Regex(value.to_owned()),
-            _ => Path::below(value),
-        };
-    }
-    condition.methods.extend(node.text("method").map(str::to_owned));
-    for (field, values) in [("headers", &mut condition.headers), ("queryParams", &mut condition.query)] {
-        for one in node.list(field) {
-            let (Some(name), Some(value)) = (one.text("name"), one.text("value")) else { continue };
-            let kind = if one.text("type") == Some("RegularExpression") { "regex" } else { "exact" };
-            let name = if field == "headers" { name.to_ascii_lowercase() } else { name.to_owned() };
-            values.entry(name).or_insert_with(|| json!({kind: value}));
-        }
-    }
-    if let Path::Regex(regex) = &condition.path
-        && regex::Regex::new(regex).is_err()
-    {
-        rule.close(&node.position, format!("the expression `{regex}` is not supported"));
-        condition.path = Path::ANY;
-    }
-    condition
+    let names =
+        listeners.iter().map(|listener| host::normalize(listener.text("hostname").unwrap_or_default()));
+    // If the file lacks the gateway, nothing restricts the hosts.
+    let names: Vec<String> = names.chain(listeners.is_empty().then(String::new)).collect();
+    hostname::route_hosts(&own, &Vec::from_iter(names.iter().map(String::as_str)))
 }

@@ -247,7 +247,8 @@ fn copy(rule: &Rule) -> Rule {
 /// `None` if the copy can't preserve the path rewrite.
 fn narrow(rule: &Rule, from: &Condition, to: Condition) -> Option<Rule> {
     let mut copy = copy(rule);
-    if matches!(rule.rewrite(), Rewrite::Parts(_)) && to.path != from.path {
+    let needs_path = matches!(rule.rewrite(), Rewrite::Parts(_)) || rule.rewrites_prefix_for_one_upstream();
+    if needs_path && to.path != from.path {
         return None;
     }
     if let Rewrite::Prefix(prefix) = rule.rewrite() {

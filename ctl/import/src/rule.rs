@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::{SourcePosition, field::put, host, path::Path, report::Origin, text::literal};
@@ -78,7 +79,8 @@ pub(crate) struct Treatment {
 }
 
 /// Changes to headers.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
+#[serde(default)]
 pub(crate) struct Headers {
     pub(crate) remove: Vec<String>,
     pub(crate) set: BTreeMap<String, String>,
@@ -178,6 +180,12 @@ impl Rule {
         }
     }
 
+    /// True if an entry of `upstreams` replaces the matched prefix.
+    pub(crate) fn rewrites_prefix_for_one_upstream(&self) -> bool {
+        let entries = self.treatment.action.get("upstreams").and_then(Value::as_array);
+        entries.into_iter().flatten().any(|entry| entry["request"]["path"]["prefix"].is_string())
+    }
+
     /// True if a negated condition of the old route excludes all of these paths.
     pub(crate) fn excludes(&self, path: &Path) -> bool {
         self.excluded.iter().any(|excluded| excluded.covers(path))
@@ -188,7 +196,7 @@ impl Rule {
         // The same replacement gives different paths if the matched prefixes differ.
         let uses_match = matches!(self.rewrite(), Rewrite::Prefix(_) | Rewrite::Parts(_));
         !self.is_draft
-            && !uses_match
+            && !(uses_match || self.rewrites_prefix_for_one_upstream())
             && (&self.problems, &self.refused, &self.treatment)
                 == (&other.problems, &other.refused, &other.treatment)
     }

@@ -4,14 +4,14 @@
 use std::collections::BTreeSet;
 
 /// True if `outer` matches each host that `inner` matches.
-pub fn covers(outer: &str, inner: &str) -> bool {
+pub(crate) fn covers(outer: &str, inner: &str) -> bool {
     outer.is_empty()
         || outer == inner
         || outer.strip_prefix('*').is_some_and(|suffix| inner.ends_with(suffix))
 }
 
 /// Returns the hostname that matches the hosts that both match, or `None` if there are none.
-pub fn intersect<'h>(one: &'h str, other: &'h str) -> Option<&'h str> {
+pub(crate) fn intersect<'h>(one: &'h str, other: &'h str) -> Option<&'h str> {
     if covers(one, other) { Some(other) } else { covers(other, one).then_some(one) }
 }
 

@@ -12,7 +12,7 @@ use crate::key::{ObjectKey, ResourceKind};
 #[serde(default, rename_all = "camelCase")]
 pub struct Reference {
     /// The API group. Its default depends on the field that has the reference.
-    pub group: Option<String>,
+    pub(crate) group: Option<String>,
     /// The kind. Its default also depends on the field.
     pub kind: Option<String>,
     /// By default, the namespace of the object that has the reference.
@@ -20,7 +20,7 @@ pub struct Reference {
     /// The name of the object.
     pub name: String,
     /// The name of a listener, or of a Service's port.
-    pub section_name: Option<String>,
+    pub(crate) section_name: Option<String>,
     /// The port of a listener or Service.
     pub port: Option<u16>,
 }

@@ -25,7 +25,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("limits", &["base"]),
     ("floating", &[]),
     ("expression", &["base"]),
-    ("import", &["model", "yaml"]),
+    ("import", &["kubernetes", "model", "yaml"]),
     ("formats", &["expression"]),
     ("transcode", &[]),
     ("contract", &["base", "expression", "panics", "yaml"]),

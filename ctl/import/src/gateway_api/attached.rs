@@ -57,12 +57,9 @@ impl Manifests<'_> {
                 rule.close(&policy.position, text);
             }
         }
-        for (field, replacement) in [("retry", "retry"), ("sessionPersistence", "sticky")] {
-            if let Some(option) = node.get(field) {
-                let text = format!("`{field}` is left out. Use `{replacement}` of the upstream");
-                let effect = if field == "retry" { Effect::Changed } else { Effect::Breaking };
-                self.output.report(effect, &option.position, &text, rule);
-            }
+        if let Some(option) = node.get("sessionPersistence") {
+            let text = "`sessionPersistence` is left out. Use `sticky` of the upstream";
+            self.output.report(Effect::Breaking, &option.position, text, rule);
         }
     }
 }

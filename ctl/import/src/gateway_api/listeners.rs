@@ -2,7 +2,9 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use super::{Manifests, hosts, name, refers_to};
+use kubernetes::Reference;
+
+use super::{Manifests, fields::to_json, hosts, name, refers_to};
 use crate::{
     listener::{self, INTERNAL, Listener, Reach},
     node::Node,
@@ -11,6 +13,13 @@ use crate::{
 
 fn is_http(listener: &Node) -> bool {
     matches!(listener.text("protocol"), Some("HTTP" | "HTTPS"))
+}
+
+/// True if an entry of `parentRefs` selects a listener of its gateway.
+fn selects(parent: &Node, listener: &Node) -> bool {
+    let port = listener.text("port").and_then(|port| port.parse().ok()).unwrap_or_default();
+    serde_json::from_value::<Reference>(to_json("parentRefs", parent))
+        .is_ok_and(|parent| parent.selects_listener(listener.text("name").unwrap_or_default(), port))
 }
 
 /// True if the name, the class or an annotation of a gateway asks for an internal load balancer.
@@ -59,11 +68,8 @@ impl<'m> Manifests<'m> {
         let mut all = Vec::<Listener>::new();
         for &(_, gateway) in self.objects.iter().filter(|(kind, _)| *kind == "Gateway") {
             for listener in gateway.get("spec").into_iter().flat_map(|spec| spec.list("listeners")) {
-                let is_parent = |parent: &Node| {
-                    refers_to(parent, route, gateway)
-                        && parent.text("sectionName").is_none_or(|name| listener.text("name") == Some(name))
-                        && parent.number("port").is_none_or(|port| listener.number("port") == Some(port))
-                };
+                let is_parent =
+                    |parent: &Node| refers_to(parent, route, gateway) && selects(parent, listener);
                 let found = addresses(gateway, listener);
                 all.extend(found.iter().filter(|_| is_http(listener)).cloned());
                 if spec.list("parentRefs").iter().any(is_parent) {

@@ -1,9 +1,10 @@
 //! Translates `TLSRoute` and `TCPRoute` to TCP routes.
 
+use kubernetes::ResourceKind;
 use serde_json::{Value, json};
 
-use super::{Manifests, hosts, name};
-use crate::{field::put, node::Node};
+use super::{Manifests, fields::to_json, hosts, name, rules::Translator};
+use crate::{field::put, node::Node, rule::Rule};
 
 impl<'m> Manifests<'m> {
     /// Adds a TCP route.
@@ -11,14 +12,18 @@ impl<'m> Manifests<'m> {
         let Some(spec) = route.get("spec") else { return };
         let Some(listeners) = self.listeners(route, spec) else { return };
         let backends = spec.list("rules").iter().flat_map(|rule| rule.list("backendRefs"));
-        let upstreams: Vec<Value> = backends
-            .map(|backend| {
-                json!({"upstream": self.backend(route, backend, None), "weight": backend.number("weight").unwrap_or(1)})
-            })
-            .collect();
-        let mut object = match &upstreams[..] {
-            [only] => json!({"upstream": only["upstream"]}),
-            _ => json!({"upstreams": upstreams}),
+        let backends: Value = backends.map(|backend| to_json("backendRefs", backend)).collect();
+        let (node, mut rule) = (spec.list("rules").first().unwrap_or(spec), Rule::default());
+        let mut translator = Translator { output: &mut self.output, route, node, rule: &mut rule };
+        let action = kubernetes::rule::action(
+            ResourceKind::TlsRoute,
+            &json!({"backendRefs": backends}),
+            &mut translator,
+        );
+        // A TCP route can't be closed.
+        let mut object = match rule.problems.pop().map_or(action, |problem| Err(problem.text)) {
+            Ok(object) => object,
+            Err(error) => return self.output.skip(&route.position, name(route), &error),
         };
         let names: Vec<String> =
             listeners.iter().filter_map(|listener| listener.text("name").map(crate::text::name)).collect();

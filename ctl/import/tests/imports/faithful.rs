@@ -200,6 +200,16 @@ fn an_attached_policy_closes_its_route() {
 }
 
 #[test]
+fn braces_in_a_json_string_are_no_expression() {
+    let imported =
+        locations(r#"location / { proxy_pass http://a; proxy_set_header X-A '"{request.host}"'; }"#);
+    assert_eq!(
+        matched_route(&imported, "GET /")["request"]["headers"]["set"]["x-a"],
+        r#""{{request.host}}""#
+    );
+}
+
+#[test]
 fn hostile_files_add_no_objects_and_end() {
     let injected = kong(r#"{services: [], consumers: [{username: "a\nsinks: {}\nb: "}]}"#);
     assert_eq!(document::parse(&injected.document).unwrap(), injected.value);

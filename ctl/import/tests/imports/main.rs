@@ -5,6 +5,7 @@
 mod cases;
 mod certificates;
 mod faithful;
+mod gateway_rules;
 mod listeners;
 mod nginx_order;
 mod nginx_sites;

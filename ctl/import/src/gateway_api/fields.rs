@@ -1,0 +1,54 @@
+//! Converts parts of manifests to the JSON that the crate `kubernetes` reads.
+//!
+//! Only the fields that are named here are passed on. All others stay unread, and so are reported.
+
+use serde_json::{Value, json};
+
+use crate::node::Node;
+
+/// Returns the names of the fields of an object, separated by spaces. `key` leads to the object.
+fn fields(key: &str) -> &'static str {
+    match key {
+        "rules" => "matches filters backendRefs timeouts retry",
+        "matches" => "path method headers queryParams",
+        "path" => "type value replacePrefixMatch replaceFullPath",
+        "method" => "type service method",
+        "headers" | "queryParams" | "set" | "add" => "type name value",
+        "backendRefs" => "group kind namespace name port weight filters",
+        "parentRefs" | "backendRef" | "extensionRef" => "group kind namespace name port sectionName",
+        "timeouts" => "request backendRequest",
+        "retry" => "attempts codes backoff",
+        "filters" => {
+            "type requestHeaderModifier responseHeaderModifier urlRewrite requestRedirect requestMirror cors \
+             extensionRef"
+        }
+        "requestHeaderModifier" | "responseHeaderModifier" => "set add remove",
+        "urlRewrite" => "hostname path",
+        "requestRedirect" => "scheme hostname port path statusCode",
+        "requestMirror" => "backendRef percent fraction",
+        "fraction" => "numerator denominator",
+        "cors" => "allowOrigins allowMethods allowHeaders exposeHeaders allowCredentials maxAge",
+        _ => "",
+    }
+}
+
+/// Returns a value with the types that the API server would give it. `key` leads to the value.
+pub(super) fn to_json(key: &str, node: &Node) -> Value {
+    if let Some(text) = node.as_text() {
+        let numbers = "port weight attempts codes statusCode percent numerator denominator maxAge";
+        let number = text.parse::<u64>().ok().filter(|_| numbers.split(' ').any(|name| name == key));
+        return number.map_or_else(|| json!(text), Value::from);
+    }
+    let mut object = json!({});
+    for (field, value) in fields(key).split(' ').filter_map(|field| Some((field, node.get(field)?))) {
+        object[field] = match field {
+            "allowCredentials" => json!(node.is_on(field)),
+            "matches" | "filters" | "backendRefs" | "headers" | "queryParams" | "set" | "add" | "remove"
+            | "codes" | "allowOrigins" | "allowMethods" | "allowHeaders" | "exposeHeaders" => {
+                node.list(field).iter().map(|item| to_json(field, item)).collect()
+            }
+            _ => to_json(field, value),
+        };
+    }
+    object
+}

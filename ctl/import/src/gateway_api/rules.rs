@@ -1,0 +1,100 @@
+//! Has the crate `kubernetes` translate a rule, and names the upstreams and policies that it needs.
+
+use kubernetes::{Reference, ResourceKind, rule::References};
+use model::Kind;
+use serde_json::{Value, from_value, json};
+
+use super::{fields::to_json, namespace};
+use crate::{
+    node::Node,
+    output::Output,
+    path::Path,
+    rule::{Condition, Rewrite, Rule},
+};
+
+/// Translates `node`, which is a rule of `route`, to `rule`.
+pub(super) struct Translator<'t> {
+    pub(super) output: &'t mut Output,
+    pub(super) route: &'t Node,
+    pub(super) node: &'t Node,
+    pub(super) rule: &'t mut Rule,
+}
+
+impl Translator<'_> {
+    /// Sets the conditions and the treatment of the rule. Closes the rule if a part has no equivalent.
+    pub(super) fn translate(&mut self, kind: ResourceKind) {
+        let value = to_json("rules", self.node);
+        let matches = kubernetes::rule::matches(kind, &value).unwrap_or_else(|error| {
+            self.rule.close_itself(error);
+            vec![json!({})]
+        });
+        self.rule.conditions = matches.iter().map(|entry| condition(entry, self.rule)).collect();
+        match kubernetes::rule::action(kind, &value, self) {
+            Ok(action) => treat(self.rule, &action),
+            Err(error) => self.rule.close_itself(error),
+        }
+    }
+}
+
+impl References for Translator<'_> {
+    fn upstream(&mut self, backend: &Reference, settings: &Value) -> Option<String> {
+        let Reference { name, kind, port, .. } = backend;
+        let node = self.node.list("backendRefs").iter().find(|node| node.text("name") == Some(name.as_str()));
+        let position = &node.unwrap_or(self.node).position;
+        if let Some(kind) = kind.as_deref().filter(|kind| !matches!(*kind, "Service" | "ServiceImport")) {
+            self.rule.close(position, format!("the backend is a `{kind}`. Name its servers in `targets`"));
+        }
+        let namespace = backend.namespace.as_deref().or(namespace(self.route)).unwrap_or("default");
+        let domain = if kind.as_deref() == Some("ServiceImport") { "clusterset" } else { "cluster" };
+        let address = format!("{name}.{namespace}.svc.{domain}.local:{}", port.unwrap_or(80));
+        let mut upstream = settings.clone();
+        upstream["targets"] = json!([{"address": address}]);
+        let text = "targets have the names of services in the Kubernetes cluster. Nodes outside of it need other addresses";
+        self.output.report_step(position, text);
+        Some(self.output.share(Kind::Upstream, name, upstream, position))
+    }
+
+    fn policy(&mut self, reference: &Reference) -> Option<String> {
+        self.rule.close_itself("the filter `ExtensionRef` has no equivalent. Use a policy");
+        // With a name, the rest of the rule is translated for the comment on the closed route.
+        Some(reference.name.clone())
+    }
+
+    fn cors(&mut self, policy: Value) -> String {
+        let name = self.output.share(Kind::Policy, "cors", policy, &self.node.position);
+        self.rule.treatment.policies.push(name.clone());
+        name
+    }
+}
+
+/// Sets the treatment of a rule from the fields of a route. The rule already has its policies.
+fn treat(rule: &mut Rule, action: &Value) {
+    let (treatment, request) = (&mut rule.treatment, &action["request"]);
+    treatment.request = from_value(request["headers"].clone()).unwrap_or_default();
+    treatment.response = from_value(action["response"]["headers"].clone()).unwrap_or_default();
+    treatment.host = request["host"].as_str().map(str::to_ascii_lowercase);
+    treatment.rewrite = match (request["path"]["prefix"].as_str(), request["path"]["full"].as_str()) {
+        (Some(prefix), _) => Rewrite::Prefix(prefix.trim_end_matches('/').to_owned()),
+        (None, full) => full.map_or(Rewrite::None, |full| Rewrite::Full(full.to_owned())),
+    };
+    treatment.action = action.as_object().cloned().unwrap_or_default();
+    treatment.action.retain(|field, _| !matches!(field.as_str(), "request" | "response" | "policies"));
+}
+
+/// Reads an entry of `match`. Closes the rule if its regex is not supported.
+fn condition(entry: &Value, rule: &mut Rule) -> Condition {
+    let text = |field: &str| entry["path"][field].as_str().map(str::to_owned);
+    let path = match (text("exact"), text("template"), text("regex")) {
+        (Some(path), ..) => Path::Exact(path),
+        (_, Some(template), _) => Path::Template(template),
+        (.., Some(regex)) if regex::Regex::new(&regex).is_ok() => Path::Regex(regex),
+        (.., Some(regex)) => {
+            rule.close_itself(format!("the expression `{regex}` is not supported"));
+            Path::ANY
+        }
+        _ => Path::below(&text("prefix").unwrap_or_default()),
+    };
+    let methods = from_value(entry["methods"].clone()).unwrap_or_default();
+    let values = |field: &str| from_value(entry[field].clone()).unwrap_or_default();
+    Condition { path, methods, scheme: None, headers: values("headers"), query: values("query") }
+}
