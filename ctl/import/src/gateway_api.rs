@@ -18,6 +18,8 @@ use crate::{
     rule::{Condition, Rule},
 };
 
+const NO_COMMON_HOST: &str = "the hosts of the route and of its listener have nothing in common";
+
 struct Manifests<'m> {
     /// All objects with their kinds.
     objects: Vec<(&'m str, &'m Node)>,
@@ -110,8 +112,7 @@ impl<'m> Manifests<'m> {
             let name = node.text("name").map_or_else(named, |rule| format!("{}-{rule}", name(route)));
             let mut rule = Rule::new(&name, &node.position);
             let Some(hosts) = &hosts else {
-                let text = "the hosts of the route and of its listener have nothing in common";
-                self.output.skip(&route.position, &name, text);
+                self.output.skip(&route.position, &name, NO_COMMON_HOST);
                 continue;
             };
             rule.hosts.clone_from(hosts);

@@ -3,7 +3,7 @@
 use kubernetes::ResourceKind;
 use serde_json::{Value, json};
 
-use super::{Manifests, fields::to_json, hosts, name, rules::Translator};
+use super::{Manifests, NO_COMMON_HOST, fields::to_json, hosts, name, rules::Translator};
 use crate::{field::put, node::Node, rule::Rule};
 
 impl<'m> Manifests<'m> {
@@ -11,6 +11,9 @@ impl<'m> Manifests<'m> {
     pub(super) fn tcp(&mut self, kind: &str, route: &'m Node) {
         let Some(spec) = route.get("spec") else { return };
         let Some(listeners) = self.listeners(route, spec) else { return };
+        let Some(hosts) = hosts(spec, &listeners) else {
+            return self.output.skip(&route.position, name(route), NO_COMMON_HOST);
+        };
         let backends = spec.list("rules").iter().flat_map(|rule| rule.list("backendRefs"));
         let backends: Value = backends.map(|backend| to_json("backendRefs", backend)).collect();
         let (node, mut rule) = (spec.list("rules").first().unwrap_or(spec), Rule::default());
@@ -45,7 +48,7 @@ impl<'m> Manifests<'m> {
             self.output.report_step(&route.position, text);
             object["listeners"] = json!([listener]);
         }
-        put(&mut object, "hosts", hosts(spec, &listeners));
+        put(&mut object, "hosts", hosts);
         self.output.add_tcp_route(name(route), object, &route.position);
     }
 }

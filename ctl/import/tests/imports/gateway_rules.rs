@@ -76,6 +76,16 @@ fn a_tcp_route_to_another_kind_of_backend_is_left_out() {
 }
 
 #[test]
+fn a_tls_route_without_a_host_of_its_listener_is_left_out() {
+    let text = "
+{kind: Gateway, metadata: {name: g}, spec: {listeners: [{name: l, port: 443, protocol: TLS, hostname: a.test}]}}
+---
+{kind: TLSRoute, metadata: {name: r},
+  spec: {parentRefs: [{name: g}], hostnames: [b.test], rules: [{backendRefs: [{name: s}]}]}}";
+    assert!(import::gateway_api("g", text, &Options::default()).unwrap().value["tcp_routes"].is_null());
+}
+
+#[test]
 fn unknown_fields_are_reported_at_any_depth() {
     let imported = import_rule("HTTPRoute", "matches: [{port: 1}], backendRefs: [{name: s, odd: 1}]");
     assert_eq!(unread(&imported), Some("`backendRefs.odd`, `matches.port`"));
