@@ -387,7 +387,9 @@ impl Installer {
 
     /// Replaces the Plan that new requests use.
     fn activate(&self, old: &Plan, new: Plan) {
-        let names = old.config.drains.upstreams().chain(new.config.drains.upstreams());
+        let (before, after) = (&old.config, &new.config);
+        let drained = before.drains.upstreams().chain(after.drains.upstreams());
+        let names = drained.chain(before.leases.upstreams()).chain(after.leases.upstreams());
         names.filter_map(|name| new.upstream(name)).for_each(|upstream| upstream.enforce_drains());
         self.plan.store(Arc::new(new));
     }

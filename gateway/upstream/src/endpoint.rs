@@ -67,13 +67,16 @@ pub(crate) struct Discovery {
     pub(crate) is_held: bool,
 }
 
+/// The `source` of the targets that have a lease.
+pub(crate) const REGISTERED: &str = "registered";
+
 /// Returns the `source` that the admin API shows for a target without an `address`.
 pub(crate) fn source_name(target: &Target) -> &'static str {
     match &target.service {
         // Only Kubernetes has `NAMESPACE/NAME`.
         Some(service) if service.contains('/') => "kubernetes",
         Some(_) => "consul",
-        None => "registered",
+        None => REGISTERED,
     }
 }
 

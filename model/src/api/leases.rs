@@ -15,7 +15,7 @@ crate::operations! {
         pub name: Name,
         /// `IP:PORT` in one of the upstream's `registered` networks.
         pub address: String,
-    }: PUT "/v1/upstreams/{name}/targets/{address}", Operator, Registration => 200 Registration,
+    }: PUT "/v1/upstreams/{name}/targets/{address}", Operator, Registration => 200 RegisterResult,
         common = CLUSTER_WRITE, body_bytes_max = 4 << 10, admits_registrar = true;
 
     /// End the lease of a target. The upstream's registrars may also do this.
@@ -36,6 +36,14 @@ pub struct Registration {
     /// The lease expires after this time without a renewal, from 2s to 1h. The default is 30s.
     #[serde(default, with = "OptionalText", skip_serializing_if = "Option::is_none")]
     pub ttl: Option<Duration>,
+}
+
+/// The lease of a registered target.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RegisterResult {
+    /// The lease expires after this time without a renewal.
+    #[serde(with = "crate::duration::Text")]
+    pub ttl: Duration,
 }
 
 /// The result of a request to end a lease.

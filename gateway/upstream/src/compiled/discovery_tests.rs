@@ -170,4 +170,6 @@ fn only_leases_in_the_networks_are_targets() {
     assert_eq!(fixture.rows(), ["registered registered/10.0.0.1:80 drained"]);
     drop(request);
     assert!(fixture.rows().is_empty());
+    fixture.upstream.enforce_drains();
+    assert!(old.endpoints.all()[0].state.is_drained.load(std::sync::atomic::Ordering::Relaxed));
 }

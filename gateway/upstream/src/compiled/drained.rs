@@ -11,7 +11,7 @@ use gateway_core::support::timer;
 use model::{Upstream, drain::canonical_address, registry::Readiness};
 
 use super::CompiledUpstream;
-use crate::endpoint::Endpoint;
+use crate::endpoint::{Endpoint, REGISTERED};
 
 /// The endpoints of an upstream that load balancing does not know. They keep their state, which
 /// counts their open requests.
@@ -65,13 +65,20 @@ impl Drained {
 }
 
 impl CompiledUpstream {
-    /// Makes the drains also hold for requests that use an older version of this upstream. Call it
-    /// only for an upstream that will serve requests, because the versions share their state.
+    /// Makes drains and ended leases also hold for requests that use an older version of this
+    /// upstream. Call it only for an upstream that will serve requests, because the versions share
+    /// their state.
     pub fn enforce_drains(&self) {
         timer::refresh();
         for endpoint in &self.drained.endpoints {
             let has_drain = self.drained.drain(endpoint.target(), Some(endpoint.address)).is_some();
             endpoint.state.is_drained.store(has_drain, Relaxed);
+        }
+        // A host stops as soon as its deregistration has found no open request.
+        for endpoint in &self.drained.departed {
+            if endpoint.discovery.as_ref().is_some_and(|found| found.source == REGISTERED) {
+                endpoint.state.is_drained.store(true, Relaxed);
+            }
         }
         for endpoint in self.endpoints.all() {
             if endpoint.state.is_drained.swap(false, Relaxed) {

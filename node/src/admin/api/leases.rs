@@ -4,7 +4,7 @@ use std::{net::SocketAddr, sync::Arc};
 
 use model::{
     Code, Name, Upstream,
-    api::{DeregisterResult, DeregisterTarget, RegisterTarget, Registration},
+    api::{DeregisterResult, DeregisterTarget, RegisterResult, RegisterTarget},
     cluster::ClusterChange,
     lease::{TTL_DEFAULT, TTL_RANGE},
 };
@@ -22,7 +22,7 @@ use crate::{
 
 endpoints!(register, deregister);
 
-async fn register(node: Arc<Node>, call: Call<RegisterTarget>) -> Answer<Registration> {
+async fn register(node: Arc<Node>, call: Call<RegisterTarget>) -> Answer<RegisterResult> {
     let (upstream, address) = (call.parameters.name.clone(), parse_address(&call.parameters.address)?);
     let ttl = call.body.ttl.unwrap_or(TTL_DEFAULT);
     if !TTL_RANGE.contains(&ttl) {
@@ -40,7 +40,7 @@ async fn register(node: Arc<Node>, call: Call<RegisterTarget>) -> Answer<Registr
     if !is_renewed {
         propose(member, &call, ClusterChange::Register { upstream, address, ttl }).await?;
     }
-    reply::json(&Registration { ttl: Some(ttl) })
+    reply::json(&RegisterResult { ttl })
 }
 
 async fn deregister(node: Arc<Node>, call: Call<DeregisterTarget>) -> Answer<DeregisterResult> {
