@@ -190,6 +190,11 @@ export type Created = {
   revision: Revision;
 };
 
+export type DeregisterResult = {
+  pending: Array<string>;
+  was_registered: boolean;
+};
+
 export type DiffReport = {
   counts: Counts;
   from: Revision;
@@ -316,6 +321,12 @@ export type FoundProblem = {
   what: string;
 };
 
+export type GatewayListener = {
+  attached?: boolean;
+  hostname?: string;
+  listener: Listener;
+};
+
 export type GuardReport = {
   message: string;
   reason: RolloutReason | null;
@@ -381,7 +392,15 @@ export type Key = {
   pepper?: number;
 };
 
-export type Kind = "upstream" | "policy" | "group" | "consumer" | "route" | "key" | "certificate" | "tcp_route" | "secret" | "revocation" | "rotating_key" | "schema" | "rule_set" | "sink" | "requirement" | "floating_ip" | "sso";
+export type Kind = "upstream" | "policy" | "group" | "consumer" | "route" | "key" | "certificate" | "tcp_route" | "secret" | "revocation" | "rotating_key" | "schema" | "rule_set" | "sink" | "requirement" | "floating_ip" | "sso" | "registry";
+
+export type KubernetesOrigin = {
+  created_s: number;
+  kind: string;
+  listeners: Array<GatewayListener>;
+  name: string;
+  rule: number;
+};
 
 export type LimitReport = {
   cut_off: boolean;
@@ -582,7 +601,7 @@ export type ProbeResult = {
   status: string;
 };
 
-export type ProblemKind = "NoQuorum" | "NodeDown" | "NodeCrashed" | "DiskFault" | "ConfigStuck" | "FileBroken" | "FloatingIpDown" | "FloatingIpAtRisk" | "NameUnresolved" | "TargetsOut" | "ProviderDown" | "ErrorsUp" | "CanaryFailed" | "CanaryWaits" | "LimitsCutOff" | "SinkBehind" | "CertificateEnds" | "FewVoters" | "BackupFailed" | "DiskFull" | "DiskSlow" | "FewFiles" | "ClockOff" | "SettingsDiffer" | "Other";
+export type ProblemKind = "NoQuorum" | "NodeDown" | "NodeCrashed" | "DiskFault" | "ConfigStuck" | "FileBroken" | "FloatingIpDown" | "FloatingIpAtRisk" | "NameUnresolved" | "TargetsOut" | "TargetsHeld" | "ProviderDown" | "RegistryDown" | "ErrorsUp" | "CanaryFailed" | "CanaryWaits" | "LimitsCutOff" | "SinkBehind" | "CertificateEnds" | "FewVoters" | "BackupFailed" | "DiskFull" | "DiskSlow" | "FewFiles" | "ClockOff" | "SettingsDiffer" | "Other";
 
 export type ProblemReport = {
   checks: number;
@@ -663,6 +682,10 @@ export type RefusedAttempt = {
   role?: Role;
   token_id?: string;
   tool: Tool;
+};
+
+export type RegisterResult = {
+  ttl: string;
 };
 
 export type RenewalStatus = {
@@ -757,7 +780,7 @@ export type ResponseHeaderChanges = {
 
 export type Revision = number;
 
-export type Role = "viewer" | "operator" | "admin";
+export type Role = "registrar" | "viewer" | "operator" | "admin";
 
 export type RolloutPhase = "one_node" | "all_nodes";
 
@@ -786,6 +809,7 @@ export type Route = {
   compose?: Compose;
   hosts?: Array<string>;
   https_redirect?: boolean;
+  kubernetes?: KubernetesOrigin;
   labels?: Record<string, string>;
   match?: Array<Match>;
   mirror?: Array<Mirror>;
@@ -822,8 +846,9 @@ export type SinkTestResult = {
 
 export type SplitUpstream = {
   request?: RequestChanges;
+  respond?: Respond;
   response?: ResponseChanges;
-  upstream: string;
+  upstream?: string;
   weight?: number;
   when?: string;
 };
@@ -967,6 +992,7 @@ export type TokenInfo = {
   id: string;
   label?: string;
   role?: Role;
+  upstream?: string;
   uses_left?: number;
 };
 

@@ -1,6 +1,5 @@
 # Imported from gateway-api.yaml. To see the changes: gwctl plan -f FILE
 # - gateway-api.yaml:1: unusual paths and forwarding headers are treated differently: see docs/recipes/migrate.md#encoded-paths-and-headers
-# - gateway-api.yaml:25: these options of the rule are left out: `filters.urlRewrite.path.type` (route orders-2)
 # - gateway-api.yaml:21: targets have the names of services in the Kubernetes cluster. Nodes outside of it need other addresses (and in 3 other locations)
 # - gateway-api.yaml:40: each node needs this listener: gwnode run --tcp postgres=0.0.0.0:5432
 version: 1
