@@ -92,10 +92,14 @@ class Node(Process):
         return chain, key
 
 
-def create_certificate():
-    """Returns the paths of chain and key of a new self-signed certificate for `localhost`."""
+def create_certificate(is_ca=True):
+    """Returns the paths of chain and key of a new self-signed certificate for `localhost`.
+
+    A node refuses the certificate of a server if it is that of a CA.
+    """
     chain, key = temporary_path("chain.pem"), temporary_path("key.pem")
     run(*"openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes".split(),
+        *(() if is_ca else ("-addext", "basicConstraints=critical,CA:FALSE")),
         "-subj", "/CN=localhost", "-addext", "subjectAltName=DNS:localhost", "-out", chain, "-keyout", key)
     return chain, key
 
