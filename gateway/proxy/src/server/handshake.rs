@@ -41,7 +41,7 @@ enum HandshakeError {
 pub(crate) enum HandshakeStart {
     /// Nothing has been read from it.
     New(Watched),
-    /// Its ClientHello has been read.
+    /// Its ClientHello has been read, and no TCP route has taken it.
     Hello(Box<StartHandshake<Watched>>),
 }
 
@@ -92,6 +92,7 @@ async fn handshake(
     services: &Services,
     start: HandshakeStart,
 ) -> Result<(TlsStream<Watched>, Arc<ServerCertificate>), HandshakeError> {
+    let has_tcp_routes = matches!(start, HandshakeStart::Hello(_));
     let start = match start {
         HandshakeStart::New(stream) => {
             LazyConfigAcceptor::new(Acceptor::default(), stream).await.map_err(HandshakeError::Io)?
@@ -107,6 +108,11 @@ async fn handshake(
         let plan = services.plan();
         let served = plan.certificates.for_client(&start.client_hello());
         if plan.certificates.is_empty() {
+            // A listener that only passes TLS through needs no certificate. The Gateway API expects
+            // that it closes the connections for other hosts, without an alert.
+            if has_tcp_routes {
+                return Err(HandshakeError::NoCertificate);
+            }
             warn_about_missing_certificates();
         }
         served.cloned()

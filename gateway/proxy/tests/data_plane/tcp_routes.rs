@@ -69,6 +69,22 @@ async fn the_tls_listener_forwards_some_hosts_and_terminates_tls_for_the_rest() 
 }
 
 #[tokio::test]
+async fn a_tls_listener_without_certificates_closes_the_connections_that_no_route_takes() {
+    let target = Target::start("", false).await;
+    let gateway = start(
+        with_listener(|_| {}),
+        &[
+            (Kind::Upstream, "db", to(&[target.address])),
+            (Kind::TcpRoute, "db", json!({"hosts": ["db.example"], "upstream": "db"})),
+        ],
+    );
+    let mut stream = open(gateway.tls()).await;
+    stream.write_all(&client_hello("nobody.org")).await.unwrap();
+    assert!(rest(&mut stream).await.0.is_empty());
+    wait_until(|| gateway.metric("phalanx_tls_no_certificate_total") == Some(1.0)).await;
+}
+
+#[tokio::test]
 async fn hosts_without_a_certificate_use_the_catch_all_route() {
     let (ca, own) = (tls::Ca::new(), self_signed(&["www.example"]));
     let behind = tls::TlsOrigin::start(tls::server(&ca, &["any.org"], &[&TLS13])).await;
