@@ -21,7 +21,10 @@ use crate::{
 /// The maximum number of addresses in the status of a Gateway.
 const ADDRESSES_MAX: usize = 16;
 /// The features whose conformance tests apply, in the order that the status requires.
-const FEATURES: [&str; 29] = [
+///
+/// Redirects with the statuses 303, 307 and 308 work. They are not listed, because their conformance
+/// tests redirect to the same URL, which Phalanx refuses.
+const FEATURES: [&str; 26] = [
     "BackendTLSPolicy",
     "BackendTLSPolicySANValidation",
     "GRPCRoute",
@@ -29,9 +32,6 @@ const FEATURES: [&str; 29] = [
     "Gateway",
     "GatewayHTTPListenerIsolation",
     "HTTPRoute",
-    "HTTPRoute303RedirectStatusCode",
-    "HTTPRoute307RedirectStatusCode",
-    "HTTPRoute308RedirectStatusCode",
     "HTTPRouteBackendProtocolH2C",
     "HTTPRouteBackendProtocolWebSocket",
     "HTTPRouteBackendRequestHeaderModification",
