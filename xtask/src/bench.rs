@@ -23,8 +23,9 @@ use crate::{
 };
 
 /// The tools that the Python benchmarks need.
-const TOOLS: [Tool; 11] = [
+const TOOLS: [Tool; 12] = [
     Tool::Python,
+    Tool::Curl,
     Tool::Iproute,
     Tool::Wrk,
     Tool::H2load,
@@ -154,6 +155,10 @@ fn run_full(sh: &Shell, benchmark: &Benchmark, arguments: &[String]) -> Result<(
     let is_python = benchmark.language == Language::Python;
     if is_python {
         tools::install(sh, &TOOLS)?;
+    }
+    if benchmark.name == "gateway_api" {
+        // It comes from conda-forge, which the other benchmarks can do without.
+        tools::install(sh, &[Tool::KubeApiserver])?;
     }
     if is_python || RUST_ON_NODES.contains(&benchmark.name.as_str()) {
         if sh.var_os("PHALANX_GWNODE").is_none() {
