@@ -76,6 +76,15 @@ impl Benchmark {
         };
         runner.arg(&self.name)
     }
+
+    /// Returns its tools from conda-forge, which the other benchmarks can do without.
+    fn conda_tools(&self) -> &'static [Tool] {
+        match self.name.as_str() {
+            "discovery" => &[Tool::Consul, Tool::KubeApiserver],
+            "gateway_api" => &[Tool::KubeApiserver],
+            _ => &[],
+        }
+    }
 }
 
 pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
@@ -155,10 +164,7 @@ fn run_full(sh: &Shell, benchmark: &Benchmark, arguments: &[String]) -> Result<(
     let is_python = benchmark.language == Language::Python;
     if is_python {
         tools::install(sh, &TOOLS)?;
-    }
-    if benchmark.name == "gateway_api" {
-        // It comes from conda-forge, which the other benchmarks can do without.
-        tools::install(sh, &[Tool::KubeApiserver])?;
+        tools::install(sh, benchmark.conda_tools())?;
     }
     if is_python || RUST_ON_NODES.contains(&benchmark.name.as_str()) {
         if sh.var_os("PHALANX_GWNODE").is_none() {
@@ -182,6 +188,11 @@ fn run_smoke(sh: &Shell, benchmarks: &[Benchmark], arguments: &[String]) -> Resu
     let binaries = build::binaries(sh)?;
     let mut jobs = Vec::new();
     for benchmark in benchmarks {
+        if !benchmark.conda_tools().iter().all(|tool| tools::can_install(sh, *tool)) {
+            println!("{}: Skipped all parts: installing its tools needs micromamba.", benchmark.name);
+            continue;
+        }
+        tools::install(sh, benchmark.conda_tools())?;
         let command = benchmark.command(sh, &binaries).arg("--smoke").args(arguments);
         let command = command.env("PHALANX_GWNODE", binaries.join("gwnode"));
         jobs.push((benchmark.name.as_str(), Command::from(command)));
