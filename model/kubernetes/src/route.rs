@@ -115,47 +115,60 @@ impl TranslatedRoute {
         faults
     }
 
-    /// Adds the objects of a rule. An invalid rule refuses its requests, so that no other route gets
-    /// them. If its match is invalid, it is left out.
+    /// Adds the objects of a rule. An invalid rule refuses the requests of its valid matches, so that no
+    /// other route gets them.
     fn add_rule(
         &mut self,
         resolver: &mut Resolver<'_, '_>,
         rule: &Value,
         mut base: Value,
-        action: Result<Value, String>,
+        mut action: Result<Value, String>,
     ) -> Result<(), String> {
         let kind = resolver.route.kind;
         if kind == ResourceKind::TlsRoute {
             base["listeners"] = json!([PROXY_TLS]);
         } else {
-            base["match"] = rule::matches(kind, rule)?.into();
+            let matches = rule::matches(kind, rule);
+            action = matches.iter().find_map(|entry| entry.clone().err()).map_or(action, Err);
+            base["match"] = matches.into_iter().flatten().collect();
         }
-        let result = action.and_then(|action| self.add_route(resolver, base.clone(), action));
+        let result = action.and_then(|action| check_route(resolver, base.clone(), &action));
+        let result = result.map(|objects| self.objects.extend(objects));
         if result.is_err() {
             resolver.drafts.clear();
             let refusal = rule::refusal(kind, resolver);
-            self.add_route(resolver, base, refusal)?;
+            if let Some(Value::Array(mut matches)) = base.get_mut("match").map(Value::take) {
+                matches.retain(|entry| {
+                    base["match"] = json!([entry]);
+                    check_route(resolver, base.clone(), &refusal).is_ok()
+                });
+                // A route without matches would take all requests.
+                if matches.is_empty() {
+                    return result;
+                }
+                base["match"] = matches.into();
+            }
+            self.objects.extend(check_route(resolver, base, &refusal)?);
         }
         result
     }
+}
 
-    fn add_route(
-        &mut self,
-        resolver: &mut Resolver<'_, '_>,
-        mut route: Value,
-        action: Value,
-    ) -> Result<(), String> {
-        for (field, value) in action.as_object().into_iter().flatten() {
-            route[field] = value.clone();
-        }
-        let mut drafts = std::mem::take(&mut resolver.drafts);
-        // A rule that answers by itself has resolved its references only for the status.
-        drafts.retain(|(kind, name, _)| mentions(&action, *kind, name));
-        let kind = if resolver.route.kind == ResourceKind::TlsRoute { Kind::TcpRoute } else { Kind::Route };
-        drafts.push((kind, resolver.name.clone(), route));
-        self.objects.extend(resolver.context.check(resolver.route, &drafts)?);
-        Ok(())
+/// Returns the route with this action, and the upstreams and policies that it needs.
+fn check_route(
+    resolver: &mut Resolver<'_, '_>,
+    mut route: Value,
+    action: &Value,
+) -> Result<Vec<Checked>, String> {
+    for (field, value) in action.as_object().into_iter().flatten() {
+        route[field] = value.clone();
     }
+    let mut drafts = std::mem::take(&mut resolver.drafts);
+    // A rule that answers by itself has resolved its references only for the status.
+    drafts.retain(|(kind, name, _)| mentions(action, *kind, name));
+    let kind = if resolver.route.kind == ResourceKind::TlsRoute { Kind::TcpRoute } else { Kind::Route };
+    drafts.push((kind, resolver.name.clone(), route));
+    resolver.context.check(resolver.route, &drafts)
 }
 
 /// True if the fields of a route name an upstream or policy.

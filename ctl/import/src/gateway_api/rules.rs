@@ -24,7 +24,8 @@ impl Translator<'_> {
     /// Sets the conditions and the treatment of the rule. Closes the rule if a part has no equivalent.
     pub(super) fn translate(&mut self, kind: ResourceKind) {
         let value = to_json("rules", self.node);
-        let matches = kubernetes::rule::matches(kind, &value).unwrap_or_else(|error| {
+        let matches: Result<Vec<_>, _> = kubernetes::rule::matches(kind, &value).into_iter().collect();
+        let matches = matches.unwrap_or_else(|error| {
             self.rule.close_itself(error);
             vec![json!({})]
         });

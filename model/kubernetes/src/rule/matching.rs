@@ -37,21 +37,17 @@ enum Method {
 }
 
 /// Returns the entries of `match` for a rule of an HTTPRoute or GRPCRoute. There is at least one.
-///
-/// # Errors
-///
-/// Fails if a match is unreadable, or has an unknown type.
-pub fn matches(kind: ResourceKind, rule: &Value) -> Result<Vec<Value>, String> {
-    let rule = rule.as_object().ok_or("the rule is not an object")?;
-    let parsed = Option::<Vec<Match>>::deserialize(rule.get("matches").unwrap_or(&Value::Null));
-    let mut matches = parsed.map_err(|error| format!("a match is unreadable: {error}"))?.unwrap_or_default();
-    if matches.is_empty() {
-        matches.push(Match::default());
+/// A match that is unreadable, or has an unknown type, becomes an error.
+pub fn matches(kind: ResourceKind, rule: &Value) -> Vec<Result<Value, String>> {
+    match &rule["matches"] {
+        Value::Array(list) if !list.is_empty() => list.iter().map(|entry| translate(kind, entry)).collect(),
+        Value::Array(_) | Value::Null if rule.is_object() => vec![translate(kind, &json!({}))],
+        _ => vec![Err("the rule has no readable list of matches".to_owned())],
     }
-    matches.iter().map(|matching| translate(kind, matching)).collect()
 }
 
-fn translate(kind: ResourceKind, matching: &Match) -> Result<Value, String> {
+fn translate(kind: ResourceKind, entry: &Value) -> Result<Value, String> {
+    let matching = Match::deserialize(entry).map_err(|error| format!("a match is unreadable: {error}"))?;
     let mut result = json!({"path": {"prefix": "/"}});
     if let Some(path) = &matching.path {
         let field = comparison(path.kind.as_deref().unwrap_or("PathPrefix"))?;

@@ -102,6 +102,22 @@ fn a_refused_rule_answers_500_unless_its_match_is_the_cause() {
 }
 
 #[test]
+fn the_valid_matches_of_a_rule_with_a_bad_match_answer_500() {
+    for bad in [
+        json!({"path": {"type": "RegularExpression", "value": "/(?=x)"}}),
+        json!({"path": {"type": "Glob", "value": "/*"}}),
+        json!({"headers": [{"type": "RegularExpression", "name": "a", "value": "("}]}),
+        json!({"headers": 1}),
+    ] {
+        let matches = json!([bad, {"path": {"value": "/admin"}}]);
+        let (route, _) = translate(json!({"matches": matches, "backendRefs": [orders()]}));
+        assert_eq!(route["match"], json!([{"path": {"prefix": "/admin"}}]), "{bad}");
+        assert_eq!(route["respond"]["status"], 500);
+        assert_eq!(translate(json!({"matches": [bad], "backendRefs": [orders()]})).0, Value::Null);
+    }
+}
+
+#[test]
 fn a_reference_heals_when_its_grant_arrives() {
     let mut cluster = Cluster::new();
     let backend = json!({"name": "orders", "namespace": "other", "port": 8080});
