@@ -16,6 +16,7 @@ mod key;
 mod listener;
 mod names;
 mod objects;
+mod regex_budget;
 mod route;
 pub mod rule;
 mod spec;

@@ -13,6 +13,7 @@ use crate::{
     key::{ObjectKey, ResourceKind},
     listener::Listener,
     objects::{Body, Object},
+    regex_budget::RegexBudget,
     rule,
     status::{Fault, PARENTS, Status, condition},
 };
@@ -82,7 +83,7 @@ impl TranslatedRoute {
             Resolver { context, route: key, name, drafts: Vec::new(), unresolved: None, tls_policies };
         let (kind, name) = (key.kind.kind(), format!("{}/{}", key.namespace, key.name));
         let protocol = kind.trim_end_matches("Route").to_ascii_lowercase();
-        let mut errors = Vec::new();
+        let (mut errors, mut budget) = (Vec::new(), RegexBudget::default());
         for (number, rule) in (0..u16::MAX).zip(rules) {
             resolver.name =
                 resolver.context.name(&key.namespace, &format!("{}.{protocol}-{number}", key.name));
@@ -98,7 +99,7 @@ impl TranslatedRoute {
                 listeners,
             };
             let base = json!({"hosts": placement.hosts, "kubernetes": origin});
-            if let Err(error) = self.add_rule(&mut resolver, rule, base, action) {
+            if let Err(error) = self.add_rule(&mut resolver, &mut budget, rule, base, action) {
                 errors.push(format!("Rule {number}: {error}"));
             }
         }
@@ -120,6 +121,7 @@ impl TranslatedRoute {
     fn add_rule(
         &mut self,
         resolver: &mut Resolver<'_, '_>,
+        budget: &mut RegexBudget,
         rule: &Value,
         mut base: Value,
         mut action: Result<Value, String>,
@@ -128,7 +130,8 @@ impl TranslatedRoute {
         if kind == ResourceKind::TlsRoute {
             base["listeners"] = json!([PROXY_TLS]);
         } else {
-            let matches = rule::matches(kind, rule);
+            let matches: Vec<_> =
+                rule::matches(kind, rule).into_iter().map(|entry| budget.admit(entry?)).collect();
             action = matches.iter().find_map(|entry| entry.clone().err()).map_or(action, Err);
             base["match"] = matches.into_iter().flatten().collect();
         }

@@ -118,6 +118,21 @@ fn the_valid_matches_of_a_rule_with_a_bad_match_answer_500() {
 }
 
 #[test]
+fn the_rules_of_a_route_share_a_budget_for_regular_expressions() {
+    let rule = |regex: &str| {
+        let matches = json!([{"path": {"type": "RegularExpression", "value": regex}}]);
+        json!({"matches": matches, "backendRefs": [orders()]})
+    };
+    // The estimate counts each \w, but the compiler merges them, which keeps this test fast.
+    let large = rule(&format!("/[{}]", r"\w".repeat(100)));
+    let (mut cluster, route) = (Cluster::new(), route("shop/a", json!([large, large, rule("/a+")])));
+    cluster.apply(std::slice::from_ref(&route));
+    let exists = |name: &str| cluster.generated(Kind::Route, name).is_object();
+    assert_eq!(["shop.a.http-0", "shop.a.http-1", "shop.a.http-2"].map(exists), [true, false, true]);
+    assert!(cluster.status(&route).to_string().contains("too large together"));
+}
+
+#[test]
 fn a_reference_heals_when_its_grant_arrives() {
     let mut cluster = Cluster::new();
     let backend = json!({"name": "orders", "namespace": "other", "port": 8080});
