@@ -23,24 +23,32 @@ const HOSTS_MAX: usize = 100;
 const NO_HOST: &str = "default.invalid";
 const INVALID: &str = "InvalidCertificateRef";
 
+/// The checked certificate of a Secret. Thousands of references can name it, so it is read only once.
+struct Certificate {
+    draft: Value,
+    names: Vec<String>,
+    /// The hosts that it serves.
+    hosts: BTreeSet<String>,
+}
+
 /// Returns the certificates of all listeners, and sets their `certificate_fault`.
 pub(crate) fn translate(context: &mut Context<'_>, listeners: &mut [Listener]) -> Vec<Checked> {
     let owners = listeners.iter().filter(|listener| listener.owns == Some(NodeListener::ProxyTls));
     let owned: Vec<String> = owners.map(|listener| listener.spec.hostname.clone()).collect();
-    let mut certificates: BTreeMap<ObjectKey, (Value, BTreeSet<String>)> = BTreeMap::new();
+    let mut certificates = BTreeMap::new();
     for listener in listeners.iter_mut().filter(|listener| listener.spec.protocol == "HTTPS") {
         let references = listener.spec.tls.certificate_refs.iter();
-        let resolved: Result<Vec<_>, Fault> =
-            references.map(|reference| resolve(context, &listener.gateway, reference)).collect();
+        let resolved: Result<Vec<_>, Fault> = references
+            .map(|reference| resolve(context, &listener.gateway, reference, &mut certificates))
+            .collect();
         listener.certificate_fault = match &resolved {
             Ok(secrets) => secrets.is_empty().then(|| Fault::new(INVALID, "tls.certificateRefs is empty")),
             Err(fault) => Some(fault.clone()),
         };
         let own = listener.spec.hostname.as_str();
         let secrets = resolved.into_iter().flatten().filter(|_| listener.refusal.is_none());
-        for (at, (secret, certificate)) in secrets.enumerate() {
-            let names = dns_names(certificate["chain"].as_str().unwrap_or_default()).unwrap_or_default();
-            let (_, hosts) = certificates.entry(secret).or_insert((certificate, BTreeSet::new()));
+        for (at, secret) in secrets.enumerate() {
+            let Some(Certificate { names, hosts, .. }) = certificates.get_mut(&secret) else { continue };
             let common = names.iter().filter_map(|name| hostname::intersect(own, name));
             // The first certificate also serves the hosts for which no certificate is valid.
             let wanted = common.chain((at == 0).then_some(own));
@@ -48,7 +56,7 @@ pub(crate) fn translate(context: &mut Context<'_>, listeners: &mut [Listener]) -
         }
     }
     let mut checked = Vec::new();
-    for (secret, (mut certificate, mut hosts)) in certificates {
+    for (secret, Certificate { draft: mut certificate, mut hosts, .. }) in certificates {
         let is_default = hosts.remove("");
         if is_default && hosts.is_empty() {
             hosts.insert(NO_HOST.to_owned());
@@ -69,24 +77,30 @@ fn has_closer_owner(host: &str, own: &str, owned: &[String]) -> bool {
     owned.iter().any(|other| hostname::covers(other, host) && !hostname::covers(other, own))
 }
 
-/// Returns the Secret that a Gateway names, and its checked certificate.
+/// Returns the Secret that a Gateway names, and adds its certificate to `known`.
 fn resolve(
     context: &mut Context<'_>,
     gateway: &ObjectKey,
     reference: &Reference,
-) -> Result<(ObjectKey, Value), Fault> {
+    known: &mut BTreeMap<ObjectKey, Certificate>,
+) -> Result<ObjectKey, Fault> {
     if !reference.is_to("", "Secret") {
         return Err(Fault::new(INVALID, format!("the certificate {} must be a Secret", reference.name)));
     }
     let secret = reference.key(ResourceKind::Secret, gateway);
     context.check_grant(gateway, &secret)?;
+    if known.contains_key(&secret) {
+        return Ok(secret);
+    }
     let Some(Body::Secret { chain, key }) = context.get(&secret).map(|object| &object.body) else {
         return Err(Fault::new(INVALID, format!("there is no {secret} of the type kubernetes.io/tls")));
     };
     let certificate = json!({"chain": chain, "key": key, "hosts": [NO_HOST]});
     let draft = (Kind::Certificate, context.name(&secret.namespace, &secret.name), certificate.clone());
     context.check(&secret, &[draft]).map_err(|message| Fault::new(INVALID, message))?;
-    Ok((secret, certificate))
+    let names = dns_names(chain).unwrap_or_default();
+    known.insert(secret.clone(), Certificate { draft: certificate, names, hosts: BTreeSet::new() });
+    Ok(secret)
 }
 
 /// Returns the hostnames for which the first certificate of a chain is valid.

@@ -119,7 +119,9 @@ impl<'c> Context<'c> {
             Some((_, result)) => result.clone(),
             None => self.checker.check(&ops).map_err(|violations| describe(&violations)),
         };
-        self.trace.checks.push((ops, result.clone()));
+        if self.trace.checks.iter().all(|(known, _)| *known != ops) {
+            self.trace.checks.push((ops, result.clone()));
+        }
         result.map(|()| checked)
     }
 }

@@ -40,6 +40,11 @@ pub(crate) fn settings(context: &mut Context<'_>, key: &ObjectKey) -> Result<Val
     let references = validation.ca_certificate_refs.iter();
     let authorities: Vec<&str> =
         references.map(|reference| read_ca(context, key, reference)).collect::<Result<_, _>>()?;
+    // A route can have hundreds of backends, and each would copy up to 8 MiB.
+    let bytes_max = Kind::Upstream.bytes_max();
+    if authorities.iter().map(|pem| pem.len()).sum::<usize>() > bytes_max {
+        return Err(Fault::new(INVALID_CA, format!("the CAs have more than {bytes_max} bytes: remove some")));
+    }
     let names =
         validation.subject_alt_names.iter().map(|name| name.get("hostname").unwrap_or(&name["uri"]).clone());
     let mut tls = json!({"sni": validation.hostname, "names": Value::from_iter(names)});

@@ -158,6 +158,14 @@ fn a_service_with_a_tls_policy_never_gets_plain_text() {
 }
 
 #[test]
+fn oversized_authorities_are_refused_before_they_are_copied() {
+    let (mut cluster, policy, mut bundle) = (Cluster::new(), tls_policy("shop/a"), authority("shop/ca"));
+    bundle["data"]["ca.crt"] = json!("a".repeat(100_000));
+    cluster.apply(&[policy.clone(), bundle, route("shop/a", json!([{"backendRefs": [orders()]}]))]);
+    assert!(cluster.status(&policy).to_string().contains("the CAs have more than 65536 bytes"));
+}
+
+#[test]
 fn a_tls_route_without_its_backend_keeps_its_hosts() {
     let mut cluster = Cluster::new();
     let mut route = route("shop/a", json!([{"backendRefs": [{"name": "db", "port": 8080}]}]));
