@@ -22,7 +22,7 @@ use crate::plan::{
     combinations, install,
     own_routes::OwnRoutes,
     required,
-    route::PolicyKinds,
+    route::{PolicyKinds, generated},
     sinks::Sinks,
 };
 
@@ -67,9 +67,9 @@ pub fn check_applied(catalog: &Catalog, config: &Config, after: &Config, change:
                 }
             }
             Kind::Route => {
-                if let Some(entry) = after.routes.get(name)
-                    && let Err(more) = install::compile_route(catalog, name, entry, after)
-                {
+                let Some(entry) = after.routes.get(name) else { continue };
+                generated::check_headers(name, &entry.spec, &mut violations);
+                if let Err(more) = install::compile_route(catalog, name, entry, after) {
                     violations.extend(more);
                 }
             }

@@ -78,6 +78,25 @@ fn a_rule_without_its_policy_answers_500() {
 }
 
 #[test]
+fn a_rule_with_objects_from_gwctl_cannot_forge_the_caller() {
+    let legacy = json!({"group": "phalanx.internal", "kind": "Upstream", "name": "legacy"});
+    let mirror = json!({"type": "RequestMirror", "requestMirror": {"backendRef": legacy}});
+    for (header, is_refused) in [("X-Consumer", true), ("x_forwarded_for", true), ("x-team", false)] {
+        let (set, mut filtered) = (set_header(header, "a"), legacy.clone());
+        filtered["filters"] = json!([set]);
+        for rule in [
+            json!({"filters": [set], "backendRefs": [legacy]}),
+            json!({"filters": [set, extension("staff")], "backendRefs": [orders()]}),
+            json!({"filters": [set, mirror], "backendRefs": [orders()]}),
+            json!({"backendRefs": [orders(), filtered]}),
+        ] {
+            assert_eq!(translate(rule.clone()).0["respond"]["status"] == 500, is_refused, "{rule}");
+        }
+        assert_eq!(translate(json!({"filters": [set], "backendRefs": [orders()]})).0["upstream"], UPSTREAM);
+    }
+}
+
+#[test]
 fn large_weights_keep_their_proportions() {
     let backend = |weight: u32| json!({"name": "orders", "port": 8080, "weight": weight});
     let (route, _) = translate(json!({"backendRefs": [backend(1_000_000), backend(500_000), backend(1)]}));
