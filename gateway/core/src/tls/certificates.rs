@@ -194,6 +194,12 @@ impl Certificates {
         Some((specificity, is_generated(candidates)))
     }
 
+    /// True if a certificate from `gwctl` has this host, also if one from Kubernetes is more specific.
+    pub fn has_own_for(&self, host: &str) -> bool {
+        let wildcard = host.split_once('.').and_then(|(_, suffix)| self.wildcard.get(suffix));
+        self.exact.get(host).into_iter().chain(wildcard).any(|candidates| !is_generated(candidates))
+    }
+
     fn for_host(&self, host: &str) -> Option<&[Arc<ServerCertificate>]> {
         let suffix = || host.split_once('.').and_then(|(_, suffix)| self.wildcard.get(suffix));
         let found = preferred(self.exact.get(host).or_else(suffix)?);

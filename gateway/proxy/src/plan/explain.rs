@@ -98,7 +98,7 @@ impl Plan {
         }
         (explanation.candidates, explanation.candidates_left_out) = self.candidates(&head, role);
         if arrival.listener == Listener::ProxyTls {
-            let through = self.tcp.for_tls(Some(host), &self.certificates);
+            let through = self.tcp.for_tls(Some(host), &self.certificates, &self.router);
             explanation.tcp_route = through.map(|route| route.name.clone());
         }
         explanation.host.clone_from(host);

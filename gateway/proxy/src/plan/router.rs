@@ -55,6 +55,8 @@ struct Host {
     /// The key, as returned by [`host_key`].
     name: CompactString,
     id: u32,
+    /// The number of the host's routes that are not from Kubernetes.
+    own_routes: u32,
     /// The shapes of the host's path patterns, each with its pattern count, in order of precedence.
     shapes: SmallVec<[(Shape, u32); 2]>,
     /// The host's regex matches, in order of precedence.
@@ -79,7 +81,7 @@ enum Bucket {
 
 impl Host {
     fn new(key: &str, id: u32) -> Self {
-        Self { name: key.into(), id, shapes: SmallVec::new(), regexes: None }
+        Self { name: key.into(), id, own_routes: 0, shapes: SmallVec::new(), regexes: None }
     }
 }
 
@@ -177,6 +179,13 @@ impl Router {
         Some((&candidate.route, candidate.index.into()))
     }
 
+    /// True if a route from `gwctl` names this host exactly, or by a wildcard with at least `suffix_min`
+    /// bytes after `*.`.
+    pub(crate) fn has_own_route(&self, host: &str, suffix_min: usize) -> bool {
+        let keys = self.suffixes(host).filter(|key| key.len() > suffix_min).chain([host]);
+        keys.filter_map(|key| self.host(key)).any(|host| host.own_routes > 0)
+    }
+
     /// Returns the suffixes of a host, longest first. Skips label counts that no wildcard has.
     fn suffixes<'h>(&self, host: &'h str) -> impl Iterator<Item = &'h str> {
         let any = self.wildcard_count > 0;
@@ -262,6 +271,7 @@ impl Router {
                 self.count_wildcard(key, 1);
             }
             let Some(host) = self.hosts.get_mut(hash, |host| host.name == key) else { continue };
+            host.own_routes += u32::from(route.kubernetes().is_none());
             for (index, matcher) in (0u16..).zip(&route.matches) {
                 let candidate = Candidate { route: route.clone(), host: host.id, index };
                 let Some((shape, hash)) = pattern_hash(&self.hasher, host.id, matcher) else {
@@ -286,6 +296,7 @@ impl Router {
             let key = host_key(&pattern);
             let hash = host_hash(&self.hasher, key);
             let Some(host) = self.hosts.get_mut(hash, |host| host.name == key) else { continue };
+            host.own_routes = host.own_routes.saturating_sub(route.kubernetes().is_none().into());
             for matcher in &route.matches {
                 let Some((shape, hash)) = pattern_hash(&self.hasher, host.id, matcher) else { continue };
                 if let Ok(at) = host.shapes.binary_search_by_key(&shape, |(shape, _)| *shape) {

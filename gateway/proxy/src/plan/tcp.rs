@@ -15,7 +15,7 @@ use imbl::OrdMap;
 use model::{Name, controller::KubernetesOrigin, route, tcp_route::PROXY_TLS};
 use upstream::compiled::stats::ByWorker;
 
-use super::route::Weighted;
+use super::{route::Weighted, router::Router};
 
 /// A compiled TCP route. It refers to its upstreams by name.
 #[derive(Debug)]
@@ -173,15 +173,19 @@ impl TcpRoutes {
     /// Returns the TCP route for a connection to the TLS listener, or `None` if the gateway must
     /// terminate TLS itself. Between a route and a certificate, the more specific host pattern
     /// wins. A catch-all route applies only if no certificate matches. In a tie, an object from
-    /// Kubernetes yields to one from `gwctl`.
+    /// Kubernetes yields to one from `gwctl`. A route from Kubernetes also yields if `gwctl` has
+    /// set a certificate for the host, and an HTTP route that is at least as specific.
     pub(crate) fn for_tls(
         &self,
         host: Option<&str>,
         certificates: &Certificates,
+        router: &Router,
     ) -> Option<&Arc<CompiledTcpRoute>> {
         let (route, specificity) = self.on(PROXY_TLS)?.best_match(host)?;
         let is_generated = route.spec.kubernetes.is_some();
+        let is_own = |host: &str| certificates.has_own_for(host) && router.has_own_route(host, specificity);
         let wins = match certificates.best_match(host) {
+            _ if is_generated && host.is_some_and(is_own) => false,
             None => true,
             Some((other, _)) if other != specificity => other < specificity,
             Some((_, is_other_generated)) if is_other_generated != is_generated => is_other_generated,
@@ -329,7 +333,8 @@ mod tests {
             ("db", r#"{"hosts":["db.example"],"upstream":"u"}"#),
             ("rest", r#"{"listeners":["proxy-tls"],"upstream":"u"}"#),
         ]);
-        let of = |host| all.for_tls(host, &certificates).map(|route| route.name.as_str());
+        let router = Router::new(RandomState::new());
+        let of = |host| all.for_tls(host, &certificates, &router).map(|route| route.name.as_str());
         assert_eq!(
             (of(Some("db.example")), of(Some("x")), of(None)),
             (Some("db"), Some("rest"), Some("rest"))

@@ -133,7 +133,8 @@ async fn decide_tls(
         Some(Some(Ok(accepted))) => {
             let host = server_name(&accepted);
             let plan = services.plan();
-            let Some(route) = plan.tcp.for_tls(host.as_deref(), &plan.certificates).cloned() else {
+            let Some(route) = plan.tcp.for_tls(host.as_deref(), &plan.certificates, &plan.router).cloned()
+            else {
                 let stream = Watched::new(stream, connection.watch.clone());
                 let start = Box::new(StartHandshake::from_parts(accepted, stream));
                 let passed = Duration::from_millis(timer::now_ms().saturating_sub(since_ms));

@@ -110,6 +110,39 @@ mod tests {
     }
 
     #[test]
+    fn a_tls_route_yields_to_a_route_and_a_certificate_from_gwctl() {
+        let certificate = |name: &str, host: &str| {
+            let made = rcgen::generate_simple_self_signed(vec![host.to_owned()]).unwrap();
+            let spec = json!({"chain": made.cert.pem(), "key": made.signing_key.serialize_pem()});
+            put(Kind::Certificate, name, &spec)
+        };
+        let route = |name: &str, mut spec: Value, host: &str| {
+            spec["hosts"] = json!([host]);
+            put(Kind::Route, name, &spec)
+        };
+        let own = |name: &str, host: &str| route(name, json!({"respond": {"status": 200}}), host);
+        let listeners = json!([{"listener": "proxy-tls", "attached": true}]);
+        let origin =
+            json!({"kind": "TLSRoute", "name": "a/b", "created_s": 1, "rule": 0, "listeners": listeners});
+        let tls_route = json!({"hosts": ["a.corp.test"], "upstream": "u", "kubernetes": origin});
+        let upstream = put(Kind::Upstream, "u", &json!({"targets": [{"address": "127.0.0.1:1"}]}));
+        let mut config = Config::default();
+        let mut plan = apply(&mut config, vec![upstream, put(Kind::TcpRoute, "k8s.p.t", &tls_route)]);
+        for (step, op, is_passed_through) in [
+            ("no certificate", own("own", "a.corp.test"), true),
+            ("both", certificate("corp", "*.corp.test"), false),
+            ("a hidden certificate", certificate("k8s.p.c", "a.corp.test"), false),
+            ("a route from Kubernetes too", route("k8s.p.a", generated(1), "a.corp.test"), false),
+            ("a less specific route", own("own", "*.corp.test"), true),
+        ] {
+            config.apply(&Change { base: config.revision, ops: vec![op] });
+            plan = plan.install(&config).unwrap();
+            let found = plan.tcp.for_tls(Some("a.corp.test"), &plan.certificates, &plan.router);
+            assert_eq!(found.is_some(), is_passed_through, "{step}");
+        }
+    }
+
+    #[test]
     fn the_most_specific_listener_owns_a_request() {
         let mut route = generated(1);
         route["kubernetes"]["listeners"] = json!([

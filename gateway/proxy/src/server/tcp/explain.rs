@@ -23,7 +23,7 @@ impl Plan {
         let on = self.tcp.on(listener);
         let is_tls = listener == PROXY_TLS;
         let (route, action) = if is_tls {
-            match self.tcp.for_tls(host.as_deref(), &self.certificates) {
+            match self.tcp.for_tls(host.as_deref(), &self.certificates, &self.router) {
                 Some(route) => (Some(route), route.to.describe()),
                 None if self.certificates.has_any_for(host.as_deref()) => {
                     (None, "terminate TLS, and use the HTTP routes for its requests".to_owned())
@@ -84,6 +84,9 @@ impl Plan {
             } else {
                 Some(match winner {
                     Some(winner) if has_won => format!("outranked by {}", winner.name),
+                    _ if route.spec.kubernetes.is_some() => {
+                        "a certificate or an HTTP route has the host".to_owned()
+                    }
                     _ => "a certificate matches the host more exactly".to_owned(),
                 })
             };
