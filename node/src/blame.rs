@@ -155,9 +155,12 @@ impl Change {
         used.iter().any(|object| self.objects.contains_key(object))
     }
 
-    /// True if requests may now match another route, or none.
+    /// True if requests may have left a changed route, for another route or none. A new route only takes
+    /// requests.
     pub(crate) fn moves_requests(&self) -> bool {
-        self.objects.keys().any(|object| object.0 == Kind::Route && self.differs(object, MATCH_FIELDS))
+        let mut known =
+            self.objects.iter().filter(|((kind, _), [old, _])| *kind == Kind::Route && old.is_some());
+        known.any(|(object, _)| self.differs(object, MATCH_FIELDS))
     }
 
     /// Returns the upstreams that may now get more requests, also as a mirror.
@@ -246,6 +249,24 @@ mod tests {
             history.add(at_s, Some(&recorder.take()));
         }
         history.trial(Watcher::Guard, ["shop"].into_iter()).judge_change(None, Some(57)).remove(0)
+    }
+
+    #[test]
+    fn a_new_route_moves_no_requests_to_other_routes() {
+        let [one, other] = ["a", "b"].map(|host| Some(json!({"hosts": [host]})));
+        for (versions, expected) in
+            [([None, one.clone()], false), ([one.clone(), None], true), ([one, other], true)]
+        {
+            let change = Change {
+                revision: Revision(1),
+                author: String::new(),
+                message: String::new(),
+                can_revert: true,
+                objects: [((Kind::Route, Name::new("shop").unwrap()), versions)].into(),
+                affects_callers: false,
+            };
+            assert_eq!(change.moves_requests(), expected, "{change:?}");
+        }
     }
 
     #[test]
