@@ -10,7 +10,7 @@ use model::{
 };
 use raft::{Difference, Past};
 use serde_json::Value;
-use traffic::{Harm, Symptom};
+use traffic::{Harm, Responses, Symptom};
 
 use crate::node::Node;
 
@@ -119,10 +119,18 @@ impl Change {
         }
     }
 
-    /// True if the harm comes from targets that have changed by themselves after this change.
-    pub(crate) fn is_excused_by_targets(&self, node: &Node, past: &Past, harm: &Harm) -> bool {
+    /// True if the harm may come from targets that have changed by themselves after this change. That is no
+    /// excuse if the harm was already there between the two. `sides` are the baseline and the harmed responses.
+    pub(crate) fn is_excused_by_targets(
+        &self,
+        node: &Node,
+        past: &Past,
+        harm: &Harm,
+        sides: [&Responses; 2],
+    ) -> bool {
         let upstream = harm.failure.upstream.as_deref().and_then(|name| Name::new(name).ok());
         upstream.is_some_and(|upstream| have_targets_changed(node, past, &upstream, self.revision))
+            && !harm.began_with(self.revision.0, sides)
     }
 
     /// True if the change was meant to have this effect: it names the refused consumer, or the route's own

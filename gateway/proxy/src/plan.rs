@@ -91,6 +91,8 @@ pub struct Plan {
     /// all nodes.
     pub(crate) rate_secret: (u64, u64),
     pub(crate) router: Router,
+    /// When this node began to install the revision, in milliseconds since the Unix epoch.
+    pub(crate) revision_ms: u64,
     /// Changes whenever a route is removed or replaced. The revision can't show this: while another
     /// node goes first, two configs have the same revision.
     routes_version: u64,
@@ -163,6 +165,7 @@ impl Plan {
             peppers: Vec::new(),
             rate_secret: (0, 0),
             router: Router::new(hasher.clone()),
+            revision_ms: 0,
             routes_version: 0,
             raw_routes: 0,
             own_routes: OwnRoutes::new(hasher.clone()),

@@ -338,6 +338,7 @@ impl<'a> Flow<'a> {
         let upstream = self.upstream(name).await?;
         self.ending.record.trail.side = self.side;
         self.ending.record.trail.set_upstream(&upstream.name);
+        self.ending.record.trail.has_new_targets = upstream.targets_changed_ms >= self.plan.revision_ms;
         let client = client.nearest();
         if let Some(rules) = &upstream.affinity {
             let (headers, query) =

@@ -56,6 +56,8 @@ pub struct Record {
     pub bytes_out: u64,
     /// The cost that a policy has reported, or 0.
     pub cost: u64,
+    /// The revision of the config, or 0 if the targets of the upstream have changed since it was installed.
+    pub revision: u64,
     /// The matched route.
     pub route: u32,
     /// The consumer that sent the request.

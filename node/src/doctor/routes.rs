@@ -247,12 +247,13 @@ fn find_change(
         is_just_before(*at_s, regression, series)
             || (is_limit && (*at_s..=at_s + DELAY_MAX_S).contains(since_s))
     });
+    let baseline = series.during(&(0..since_s.saturating_sub(SLICE_S)));
     let mut changes = timely.filter_map(|(_, revision)| Change::new(past, revision));
     changes.find(|change| {
         // The revert would delete a route that has served its clients.
         !(is_limit && change.has_created(route))
             && change.can_cause(&past.config, &node.catalog, route, harm)
-            && !change.is_excused_by_targets(node, past, harm)
+            && !change.is_excused_by_targets(node, past, harm, [&baseline, series])
     })
 }
 

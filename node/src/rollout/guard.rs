@@ -143,6 +143,7 @@ impl PhaseWatch {
             rows.iter().flat_map(|row| times_s.iter().map(move |now_s| (row, *now_s)))
         {
             let control = control.and_then(|rows| rows.get(index)).map(|(_, trial)| trial);
+            let sides = [&trial.before, &trial.after];
             for harm in trial.judge_change(control, now_s) {
                 let any_route = |test: &dyn Fn(&Change, &str) -> bool| {
                     change.iter().any(|change| row.routes.iter().any(|route| test(change, route)))
@@ -154,7 +155,10 @@ impl PhaseWatch {
                     }
                     Some(doubt @ Doubt::OneClient(_)) => (Meaning::Tolerated, explain(doubt, "")),
                     Some(doubt) => (other, explain(doubt, "the nodes without the change do")),
-                    None if any_route(&|change, _| change.is_excused_by_targets(node, &past, &harm)) => {
+                    None if any_route(&|change, _| {
+                        change.is_excused_by_targets(node, &past, &harm, sides)
+                    }) =>
+                    {
                         (other, "the targets have changed after the revision".to_owned())
                     }
                     None if any_route(&|change, route| {

@@ -118,6 +118,7 @@ impl Traffic {
                 bytes_in: *bytes_in,
                 bytes_out: *bytes_out,
                 cost: cost.unwrap_or_default(),
+                revision: if trail.has_new_targets { 0 } else { trail.revision.0 },
                 route: trail.route_label.id,
                 consumer: trail.get(&trail.consumer).map_or(0, |name| recorder.consumer_id(name)),
                 upstream: trail.get(&trail.upstream).map_or(0, |name| recorder.key_id(name)),

@@ -52,6 +52,9 @@ impl Plan {
     /// a change of a route, policy or sink examines the references of all of these.
     pub fn install(&self, config: &Config) -> Result<Plan, CompileError> {
         let mut next = self.clone();
+        if config.revision != self.config.revision {
+            next.revision_ms = base::clock::unix_ms();
+        }
         let mut violations = Violations::default();
         for ((kind, name), unreadable) in &config.unreadable {
             let message = format!("was written by a newer version of the gateway: {}", unreadable.error);

@@ -73,6 +73,17 @@ impl Harm {
         parts.filter(|part| part.all > 0).map(|part| part.share() > limit).collect()
     }
 
+    /// True if a revision had the same failure, and at least half of the rise, while its targets were
+    /// unchanged. False if it has had too few such requests to tell.
+    #[must_use]
+    pub fn began_with(&self, revision: u64, sides: [&Responses; 2]) -> bool {
+        let [baseline, all] = sides.map(|side| self.select(side));
+        let first = all.select(|key| key.revision == revision);
+        let found = compare((&baseline, Baseline::Shares), &first, &[], Z_SCORE_OF_TOTALS);
+        let mut same = found.iter().filter(|one| one.symptom == self.symptom && one.failure == self.failure);
+        same.any(|one| one.doubt.is_none() && one.share * 2.0 >= self.usual + self.share)
+    }
+
     /// Returns the responses in which the harm was found.
     #[must_use]
     pub fn select(&self, all: &Responses) -> Responses {

@@ -230,7 +230,8 @@ impl RouteHistory {
             is_unreachable: record.fault == Some(Fault::Unreachable),
         });
         let (address, consumer) = (record.address, name(&batch.names.consumers, record.consumer));
-        let key = Key { at_s, address, consumer, side: record.side, symptom, failure: failure.map(Arc::new) };
+        let Record { side, revision, .. } = *record;
+        let key = Key { at_s, address, consumer, side, symptom, failure: failure.map(Arc::new), revision };
         *self.open.entry(key).or_default() += 1;
     }
 

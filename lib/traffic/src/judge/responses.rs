@@ -23,6 +23,8 @@ pub(super) const CONSUMERS_MAX: usize = 1_000;
 pub(super) const CLIENTS_MAX: usize = 3;
 /// The number of addresses of each outcome that the older responses of a route keep.
 const OLDER_ADDRESSES_MAX: usize = 8;
+/// The number of revisions of each outcome that a slice keeps apart.
+const REVISIONS_MAX: usize = 3;
 
 /// The sender of requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,6 +74,8 @@ pub(super) struct Key {
     pub(super) symptom: Option<Symptom>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) failure: Option<Arc<Failure>>,
+    /// See [`Record::revision`](crate::Record::revision). Older responses have 0.
+    pub(super) revision: u64,
 }
 
 impl Key {
@@ -233,10 +237,12 @@ impl Responses {
         found
     }
 
-    /// Adds up all clients, except the busiest addresses and consumers.
+    /// Adds up all clients, except the busiest addresses and consumers. Likewise for revisions.
     pub(super) fn keep_busiest(&mut self, addresses_max: usize, consumers_max: usize) {
         let addresses = self.busiest(addresses_max, |key| key.address);
+        let revisions = self.busiest(REVISIONS_MAX, |key| Some(key.revision));
         for (key, _) in &mut self.rows {
+            key.revision = if revisions.contains(&key.revision) { key.revision } else { 0 };
             key.address.take_if(|address| addresses.binary_search(address).is_err());
         }
         self.keep_consumers(&self.busiest(consumers_max, |key| key.consumer.clone()).into_iter().collect());
@@ -292,8 +298,10 @@ impl Responses {
     /// Adds the slices before `end_s` to the older responses, except the slices that begin at `kept_s`.
     pub(super) fn age(&mut self, end_s: u64, kept_s: &[u64]) {
         let aged = self.rows.extract_if(.., |(key, _)| key.at_s < end_s && !kept_s.contains(&key.at_s));
-        let mut older =
-            Self { rows: aged.map(|(key, count)| (Key { at_s: 0, ..key }, count)).collect(), seconds: 0 };
+        let mut older = Self {
+            rows: aged.map(|(key, count)| (Key { at_s: 0, revision: 0, ..key }, count)).collect(),
+            seconds: 0,
+        };
         older.keep_busiest(OLDER_ADDRESSES_MAX, CONSUMERS_MAX);
         self.rows.splice(..0, older.rows);
     }

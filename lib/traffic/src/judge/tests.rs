@@ -23,11 +23,21 @@ struct Load {
     consumer: Option<&'static str>,
     side: Variant,
     is_preflight: bool,
+    revision: u64,
 }
 
 /// The gateway itself makes the statuses 401, 403, 429 and 508, and 502 for a refused connection.
 const fn load(count: u32, status: u16) -> Load {
-    Load { count, status, ms: 5, address: 1, consumer: None, side: Variant::None, is_preflight: false }
+    Load {
+        count,
+        status,
+        ms: 5,
+        address: 1,
+        consumer: None,
+        side: Variant::None,
+        is_preflight: false,
+        revision: 0,
+    }
 }
 
 impl Load {
@@ -49,7 +59,7 @@ impl Load {
             502 => (2, Some(Fault::Unreachable)),
             _ => (0, None),
         };
-        let Self { status, side, is_preflight, .. } = self;
+        let Self { status, side, is_preflight, revision, .. } = self;
         let (duration_us, address) = (self.ms * 1_000, Some(address(self.address)));
         Record {
             route,
@@ -59,6 +69,7 @@ impl Load {
             fault,
             side,
             is_preflight,
+            revision,
             duration_us,
             address,
             ..Record::default()

@@ -68,6 +68,8 @@ pub struct Trail {
     pub verdict: Verdict,
     /// The version that has got the request, if the route has a canary.
     pub side: Variant,
+    /// True if the targets of the upstream have changed since this node installed the revision.
+    pub has_new_targets: bool,
     /// True if the route has answered with its `respond`.
     pub is_fixed_response: bool,
     /// True for a gRPC call that has lasted until the client's deadline.

@@ -57,6 +57,33 @@ fn a_broken_route_is_found_after_three_slices() {
 }
 
 #[test]
+fn harm_begins_with_a_revision_only_if_it_precedes_the_change_of_targets() {
+    let of = |revision, count, status| Load { revision, ..load(count, status) };
+    for (first, expected) in [
+        (vec![of(2, 15, 500)], true),
+        // The responses of the revision before can arrive late.
+        (vec![of(1, 60, 200), of(2, 15, 500)], true),
+        (vec![of(2, 15, 200)], false),
+        (vec![], false),
+        (vec![of(2, 1, 500)], false),
+        // The old targets fail while they stop.
+        (vec![of(2, 15, 502)], false),
+        (vec![of(2, 60, 200), of(2, 15, 500)], false),
+        (vec![of(2, 5, 200), of(2, 50, 500).from(9)], false),
+    ] {
+        let mut route = Route::new();
+        route
+            .serve(10, &[of(1, 20, 200)])
+            .begin(Watcher::Guard)
+            .serve(1, &first)
+            .serve(11, &[of(0, 20, 500)]);
+        let trial = route.trial(Watcher::Guard);
+        let harm = trial.judge_change(None, Some(route.now_s)).remove(0);
+        assert_eq!(harm.began_with(2, [&trial.before, &trial.after]), expected, "{first:?}");
+    }
+}
+
+#[test]
 fn preflights_that_no_request_follows_are_no_successes() {
     let preflights: Vec<Load> =
         (1..=30).map(|at| Load { is_preflight: true, ..load(1, 204).from(at) }).collect();
