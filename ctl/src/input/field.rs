@@ -112,12 +112,8 @@ pub(crate) fn set(spec: &mut Value, path: &str, value: Value) -> Result<(), Fail
 
 /// Adds a value to the list at `path`, unless the list already contains it.
 pub(crate) fn add(spec: &mut Value, path: &str, value: Value) -> Result<(), Failure> {
-    let value = match identifier(last_key(path)) {
-        Some(identifier) if value.is_string() => json!({ identifier: value }),
-        _ => value,
-    };
     match find(spec, path, path)? {
-        Value::Array(items) if items.contains(&value) => {}
+        Value::Array(items) if items.iter().any(|item| is_item(path, item, &value)) => {}
         Value::Array(items) => items.push(value),
         empty @ Value::Null => *empty = json!([value]),
         other => {
@@ -163,16 +159,18 @@ pub(crate) fn remove(spec: &mut Value, path: &str, value: Option<&Value>) -> Res
         return Err(Failure::usage(format!("{path} is not a list")).hint(format!("use --remove {path}")));
     };
     let before = items.len();
-    let identifier = identifier(last_key(path));
     // A list of texts has the number 7 as "7".
     let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    items.retain(|item| {
-        item != value && *item != text && identifier.is_none_or(|field| item[field] != *value)
-    });
+    items.retain(|item| !is_item(path, item, value) && *item != text);
     if items.len() == before {
         return Err(Failure::not_found(format!("{path} does not contain {text}")));
     }
     check_not_empty(items, path)
+}
+
+/// True if `value` is this item of the list at `path`, or its identifying field.
+fn is_item(path: &str, item: &Value, value: &Value) -> bool {
+    item == value || identifier(last_key(path)).and_then(|field| item.get(field)) == Some(value)
 }
 
 /// Fails if the last value of a list was removed. A route without hosts matches all hosts, and a
@@ -316,14 +314,18 @@ mod tests {
     #[test]
     fn single_list_items_can_be_added_and_removed() {
         let mut changed = spec();
-        for (path, value) in
-            [("hosts", "b.example"), ("hosts", "a.example"), ("policies", "keys"), ("targets", "c:80")]
-        {
+        for (path, value) in [
+            ("hosts", "b.example"),
+            ("hosts", "a.example"),
+            ("policies", "keys"),
+            ("targets", "b:80"),
+            ("targets", "c:80"),
+        ] {
             add(&mut changed, path, json!(value)).unwrap();
         }
         assert_eq!(changed["hosts"], json!(["a.example", "b.example"]));
         assert_eq!(changed["policies"], json!(["keys"]));
-        assert_eq!(changed["targets"][2], json!({"address": "c:80"}));
+        assert_eq!(changed["targets"][2], "c:80");
         assert!(add(&mut changed, "balance", json!("x")).is_err());
 
         remove(&mut changed, "hosts", Some(&json!("a.example"))).unwrap();
@@ -333,7 +335,7 @@ mod tests {
         remove(&mut changed, "timeout.request", None).unwrap();
         remove(&mut changed, "policies", None).unwrap();
         assert_eq!(changed["hosts"], json!(["b.example"]));
-        assert_eq!(changed["targets"], json!([{"address": "c:80"}, {"address": "d:80"}]));
+        assert_eq!(changed["targets"], json!(["c:80", "d:80"]));
         assert_eq!((&changed["timeout"], changed.get("policies")), (&json!({}), None));
         for (path, value) in [("hosts", Some("b.example")), ("hosts[0]", None)] {
             let value = value.map(|value| json!(value));

@@ -356,6 +356,17 @@ mod tests {
     }
 
     #[test]
+    fn an_added_name_becomes_an_object_only_in_a_list_of_objects() {
+        use crate::command::{registry::RegistrySpec, route::RouteSpec};
+        let add = |text: &str| Fields { set: Vec::new(), add: vec![text.to_owned()], remove: Vec::new() };
+        let (mut route, mut registry) = (json!({}), json!({"type": "kubernetes"}));
+        add("upstreams=legacy").change::<RouteSpec>(&mut route).unwrap();
+        assert_eq!(route["upstreams"], json!([{"upstream": "legacy"}]));
+        add("gateway_api.uses.upstreams=legacy").change::<RegistrySpec>(&mut registry).unwrap();
+        assert_eq!(registry["gateway_api"]["uses"]["upstreams"], json!(["legacy"]));
+    }
+
+    #[test]
     fn the_name_of_a_file_without_an_at_sign_gets_a_hint() {
         let hint = |set: &str, line: &str| {
             let fields = Fields { set: vec![set.to_owned()], add: Vec::new(), remove: Vec::new() };
