@@ -94,7 +94,10 @@ fn check_nothing_is_deleted_without_a_class(world: &World) {
 fn check_removal(world: &World) {
     let site = &world.site;
     site.fails("registry delete prod", 1, "gateway_api");
-    site.must("registry set prod --remove gateway_api");
+    let planned = site.feed("plan -f - -o json", "version: 1\nregistries: {prod: {type: kubernetes}}\n");
+    for result in [planned, site.must("registry set prod --remove gateway_api -o json")] {
+        assert!(result.contains("registry prod loses gateway_api"), "{result}");
+    }
     for kind in ["route", "upstream", "certificate"] {
         let list = || site.must(&format!("{kind} list"));
         wait_for(&format!("no generated {kind} is left"), list, |listed| !listed.contains("k8s."));

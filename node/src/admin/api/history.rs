@@ -17,7 +17,7 @@ use raft::{CHANGES_MAX, Difference, Edit, Past};
 use super::{
     cluster, keys,
     objects::{self, View},
-    steps, write,
+    steps, warnings, write,
 };
 use crate::{
     admin::server::{Answer, Call, Context, Refusal, memory, reply},
@@ -257,6 +257,7 @@ async fn undo(node: &Arc<Node>, mut call: Context, request: UndoRequest, undo: U
         undo.check_keys(&past.config, &ops, revision)?;
         let (counts, steps) = steps::compare(View::new(node, &call.caller, &past.config), &differences);
         if dry_run {
+            let warnings = warnings::deleted_routes(&past.config, &ops);
             // Each node must be able to revert a change that is on one node first.
             let super::reroutes::Effects { reroutes, unprotected } =
                 super::reroutes::find(node, &past.config, ops).await.unwrap_or_default();
@@ -264,6 +265,7 @@ async fn undo(node: &Arc<Node>, mut call: Context, request: UndoRequest, undo: U
                 revision: current,
                 counts,
                 steps,
+                warnings,
                 reroutes,
                 unprotected,
                 ..WriteResult::default()

@@ -273,7 +273,8 @@ async fn preview(node: &Node, call: &Context, config: &Config, change: Change) -
         return Err(Refusal::violations(violations));
     }
     let (counts, steps) = steps::describe(View::new(node, &call.caller, config), &change.ops);
-    let warnings = warnings::bypasses(node, config, warnings::routing_ops(&change.ops)).await;
+    let mut warnings = warnings::deleted_routes(config, &change.ops);
+    warnings.extend(warnings::bypasses(node, config, warnings::routing_ops(&change.ops)).await);
     let reroutes::Effects { reroutes, unprotected } = reroutes::find(node, config, change.ops).await?;
     let revision = config.revision;
     reply::json(&WriteResult {

@@ -1,8 +1,9 @@
 //! Warnings about changes that are accepted: objects that have no effect because of the settings of
-//! this node, rules that clients can bypass, and members that were not waited for.
+//! this node, rules that clients can bypass, routes that a controller will delete, and members that
+//! were not waited for.
 
 use gateway::Gateway;
-use model::{Config, Kind, Op, TcpRoute, cluster::Cluster, tcp_route::PROXY_TLS};
+use model::{Config, Kind, Op, Registry, TcpRoute, cluster::Cluster, tcp_route::PROXY_TLS};
 
 use crate::{node::Node, settings::Settings};
 
@@ -30,6 +31,28 @@ pub(super) async fn bypasses(node: &Node, config: &Config, ops: Vec<Op>) -> Vec<
     let mut warnings = finding.await.unwrap_or_default();
     warnings.truncate(WARNINGS_MAX);
     warnings
+}
+
+/// Returns a warning for each controller with routes that these operations turn off. `before` is the
+/// config without the operations.
+pub(super) fn deleted_routes(before: &Config, ops: &[Op]) -> Vec<String> {
+    let warning = |op: &Op| {
+        let name = match op {
+            Op::Put { kind: Kind::Registry, name, doc } => {
+                serde_json::from_slice::<Registry>(doc).ok()?.gateway_api.is_none().then_some(name)?
+            }
+            Op::Delete { kind: Kind::Registry, name } => name,
+            _ => return None,
+        };
+        let routes = before.routes.keys().chain(before.tcp_routes.keys());
+        let count = routes.filter(|route| route.controller() == Some(name.as_str())).count();
+        let routes = if count == 1 { "route".to_owned() } else { format!("{count} routes") };
+        let advice = "To keep the controller on, put gateway_api into the file that you apply";
+        (count > 0).then(|| {
+            format!("registry {name} loses gateway_api: this deletes the {routes} from Kubernetes. {advice}")
+        })
+    };
+    ops.iter().filter_map(warning).collect()
 }
 
 /// Returns a warning for each stopped member, also if the cluster has scaled in. It may have started
@@ -104,5 +127,23 @@ mod tests {
         settings.proxy_tls = Some(settings.proxy);
         settings.tcp = vec![(Name::new("db").unwrap(), settings.proxy)];
         assert_eq!(missing_listeners(&settings, &ops), Vec::<String>::new());
+    }
+
+    #[test]
+    fn turning_a_controller_off_is_warned_of() {
+        let name = |text: &str| Name::new(text).unwrap();
+        let put =
+            |kind, text: &str, spec| Op::Put { kind, name: name(text), doc: document::canonical(&spec) };
+        let route = |text: &str| put(Kind::Route, text, json!({"respond": {"status": 200}}));
+        let on = put(Kind::Registry, "prod", json!({"type": "kubernetes", "gateway_api": {}}));
+        let off = |text: &str| put(Kind::Registry, text, json!({"type": "kubernetes"}));
+        let existing =
+            [on.clone(), route("k8s.prod.a"), route("k8s.prod.b"), route("k8s.east.a"), route("a")];
+        let before = Config::default().with_ops(&existing);
+        for op in [off("prod"), Op::Delete { kind: Kind::Registry, name: name("prod") }] {
+            let warnings = deleted_routes(&before, &[op]).concat();
+            assert!(warnings.contains("this deletes the 2 routes from Kubernetes"), "{warnings}");
+        }
+        assert_eq!(deleted_routes(&before, &[on, off("west")]), Vec::<String>::new());
     }
 }
