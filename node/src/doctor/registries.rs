@@ -22,7 +22,8 @@ fn describe(name: &Name, failure: &Failure) -> Option<FoundProblem> {
     let Failure { part, reason, duration } = failure;
     let what = format!("registry {name} fails ({part}): {reason}");
     let clients = "the last known targets and routes stay in use, but changes don't arrive";
-    let next = format!("check the registry, and its address and credentials: gwctl registry get {name}");
+    let next =
+        format!("check the registry, its address, credentials and permissions: gwctl registry get {name}");
     (*duration >= DOWN_AFTER).then(|| FoundProblem::new(ProblemKind::RegistryDown, name, what, clients, next))
 }
 

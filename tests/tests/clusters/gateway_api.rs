@@ -84,7 +84,7 @@ fn check_new_leader_catches_up(world: &mut World) {
 fn check_nothing_is_deleted_without_a_class(world: &World) {
     let revision = world.site.revision();
     world.api.delete("GatewayClass phalanx");
-    world.site.wait_for_problem("RegistryDown", &["prod", "GatewayClass"]);
+    world.site.wait_for_problem("RegistryDown", &["prod", "GatewayClass", "CRDs"]);
     world.site.assert_status("orders.example/api", 200);
     assert_eq!(world.site.revision(), revision);
     world.api.apply("GatewayClass phalanx", json!({"spec": {"controllerName": CONTROLLER}}));

@@ -29,6 +29,9 @@ use tokio::{
 };
 use tower::{BoxError, Service, ServiceBuilder, ServiceExt, service_fn};
 
+/// How a pod gets its service account and RBAC rules.
+pub(super) const CHART_ADVICE: &str =
+    "set the Helm chart's `discovery.enabled`, or `gatewayApi.enabled` for the controller";
 /// The time after which the server must end a watch, in seconds.
 pub(super) const WATCH_S: u32 = 30;
 /// The time limit from the lookup of the server's name to the head of its response.
@@ -58,7 +61,8 @@ pub(crate) fn connect(
             read_kubeconfig(&secret.spec.value.0).map_err(|error| format!("the secret {name}: {error}"))?
         }
         None => kube::Config::incluster().map_err(|error| {
-            format!("the node has no service account ({error}); outside Kubernetes, set `kubeconfig`")
+            let advice = format!("In a pod, {CHART_ADVICE}. Outside Kubernetes, set `kubeconfig`");
+            format!("the node has no service account ({error}). {advice}")
         })?,
     };
     build_client(&settings, connector.clone())

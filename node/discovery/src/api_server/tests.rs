@@ -77,6 +77,12 @@ async fn only_a_missing_crd_counts_as_empty() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_403_names_the_options_of_the_chart() {
+    let reason = events(&[(403, "no", true)], false, 1).await.concat();
+    assert!(reason.contains("RBAC") && reason.contains("gatewayApi.enabled"), "{reason}");
+}
+
 #[test]
 fn a_kubeconfig_may_have_a_token_but_no_file() {
     let kubeconfig = |user: &str| {

@@ -18,7 +18,7 @@ use kube::{
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::connection::WATCH_S;
+use super::connection::{CHART_ADVICE, WATCH_S};
 
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(200), max: Duration::from_secs(5) };
 /// The backoff begins again after a watch that has worked for this long.
@@ -166,6 +166,10 @@ fn describe(error: &watcher::Error) -> String {
         NoResourceVersion => return UNREADABLE.to_owned(),
     };
     match cause {
+        // The advice comes first, because a long reason is cut off.
+        kube::Error::Api(status) if status.code == 403 => {
+            format!("the API server answers 403 (add RBAC rules: {CHART_ADVICE}): {}", status.message)
+        }
         kube::Error::Api(status) => format!("the API server answers {}: {}", status.code, status.message),
         // The parser's error could quote a Secret.
         kube::Error::SerdeError(_) | kube::Error::FromUtf8(_) => UNREADABLE.to_owned(),

@@ -134,7 +134,8 @@ impl<'a> Reconciler<'a> {
             let controller = &self.registry.gateway_api.as_ref()?.controller;
             self.reporter.fail(format!(
                 "no GatewayClass has the controllerName {controller}, so the controller changes nothing. \
-                 Create a GatewayClass, or remove gateway_api from the registry"
+                 Install the Gateway API's CRDs and create a GatewayClass (the Helm chart's \
+                 `gatewayApi.enabled` creates one), or remove gateway_api from the registry"
             ));
             return None;
         }
