@@ -239,6 +239,11 @@ pub fn upstreams_only_for_sinks(config: &Config, catalog: &dyn PolicyCatalog) ->
 /// from `config`.
 fn missing_object_message(kind: Kind, name: &Name, config: Option<&Config>) -> String {
     match kind {
+        // A UUID is probably the secret itself, such as a token of Consul, and this message is logged.
+        Kind::Secret if name.as_str().split('-').map(str::len).eq([8, 4, 4, 4, 12]) => {
+            "must be the name of a secret, not its value: store the value with `gwctl secret set NAME`"
+                .to_owned()
+        }
         Kind::Secret => format!("there is no secret {name}: store it with `gwctl secret set {name}`"),
         Kind::Schema => format!("there is no schema {name}: store it with `gwctl schema set {name} -f FILE`"),
         Kind::RuleSet => {

@@ -62,6 +62,14 @@ fn the_fields_of_a_registry_must_fit_its_type() {
 }
 
 #[test]
+fn a_token_in_place_of_the_name_of_its_secret_is_not_quoted() {
+    let token = "0b1c2d3e-aaaa-bbbb-cccc-123456789012";
+    let registry = json!({"type": "consul", "address": "http://a", "token": token});
+    let violations = format!("{:?}", check(&[], put(Kind::Registry, "x", &registry)));
+    assert!(violations.contains("name of a secret") && !violations.contains(token), "{violations}");
+}
+
+#[test]
 fn the_fields_of_a_target_must_fit_its_source() {
     let orders = json!({"registry": "east", "service": "shop/orders", "port": "http"});
     let billing = json!({"registry": "dc1", "service": "billing", "tags": ["v2"], "hold": "0s"});
