@@ -1,6 +1,6 @@
 //! Hosts that register themselves as targets.
 
-use std::net::SocketAddr;
+use std::{io::Read, net::SocketAddr, process::Stdio};
 
 use phalanx_tests::{Cluster, Origin, gwctl::Gwctl, http, origin::HELD, until};
 use rustix::process::{Pid, Signal, kill_process};
@@ -78,4 +78,17 @@ fn a_registrar_adds_and_removes_targets_of_its_upstream_and_can_do_nothing_else(
     let restored = Cluster::restored(&backup);
     until("the restored node leads", || restored.admin(0).is_ready().then_some(()));
     assert!(has_target(&restored, 0, address) && !has_target(&restored, 0, silent));
+}
+
+#[test]
+fn register_does_not_try_to_deregister_if_it_has_reached_no_node() {
+    let (cluster, dir) = (Cluster::form(1), TempDir::new().unwrap());
+    let host = registrar(&cluster, &dir).replace(&cluster.nodes[0].admin_tls.to_string(), "127.0.0.1:1");
+    let register = format!("{host} upstream register jobs 127.0.0.1:80");
+    let mut running = Gwctl::new(dir.path()).command(&register).stderr(Stdio::piped()).spawn().unwrap();
+    // Its first error shows that it handles signals.
+    running.stderr.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    kill_process(Pid::from_child(&running), Signal::TERM).unwrap();
+    let output = running.wait_with_output().unwrap();
+    assert_eq!(output.status.code(), Some(5), "{output:?}");
 }

@@ -96,15 +96,18 @@ impl Register {
         }
     }
 
-    /// A signal does not cancel a renewal, which could otherwise overtake the deregistration.
+    /// A signal does not cancel a renewal, which could otherwise overtake the deregistration. Fails at
+    /// the signal if no request has reached a node, because there is nothing to deregister then.
     async fn renew_until(&self, client: &Client, stop: &mut Stop) -> Result<(), Failure> {
         let Host { upstream, target, .. } = &self.host;
         let operation = RegisterTarget { name: upstream.clone(), address: target.clone() };
         let call = Call::new(&operation, &Registration { ttl: Some(self.ttl) }, &self.host.common());
-        let (mut has_registered, mut is_failing) = (false, false);
+        let (mut may_have_arrived, mut has_registered, mut is_failing) = (false, false, false);
         loop {
             let began = Instant::now();
-            let next = match client.send(call.clone()).await {
+            let result = client.send(call.clone()).await;
+            may_have_arrived |= !result.as_ref().is_err_and(is_unreachable);
+            let next = match result {
                 Ok(_) => {
                     if is_failing || !has_registered {
                         output::note(&sanitize(&format!("{target} is registered in upstream {upstream}")));
@@ -125,9 +128,13 @@ impl Register {
             };
             tokio::select! {
                 biased;
-                () = stop.requested() => return Ok(()),
+                () = stop.requested() => break,
                 () = sleep_until(next) => {}
             }
+        }
+        match may_have_arrived {
+            true => Ok(()),
+            false => Err(Failure::unavailable(format!("{target} was not registered: no node was reached"))),
         }
     }
 }
@@ -196,6 +203,11 @@ impl Host {
     fn common(&self) -> CommonParameters {
         CommonParameters { message: self.message.clone(), ..CommonParameters::default() }
     }
+}
+
+/// True if the request reached no node. The refusal of a node has a code.
+fn is_unreachable(failure: &Failure) -> bool {
+    failure.exit == UNAVAILABLE && failure.code.is_empty()
 }
 
 /// True if the node is down or has no quorum.
