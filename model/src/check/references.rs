@@ -314,6 +314,9 @@ pub(super) fn check(
                         _ if is_controller => {
                             format!("first run `gwctl registry set {target} --remove gateway_api`")
                         }
+                        _ if name.belongs_to_controller() => {
+                            "first remove it from the registry's `gateway_api.uses`, or from the route in Kubernetes".to_owned()
+                        }
                         _ => "remove the reference first, or in the same change".to_owned(),
                     };
                     violations.add("", format!("is still used by {user}: {advice}"));

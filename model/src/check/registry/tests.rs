@@ -125,3 +125,12 @@ fn registries_and_their_secrets_can_not_be_deleted_while_in_use() {
         assert!(violations.len() == 1 && violations[0].message.contains(advice), "{violations:?}");
     }
 }
+
+#[test]
+fn an_upstream_that_a_generated_route_names_must_first_leave_uses() {
+    let route = put(Kind::Route, "k8s.east.a", &json!({"upstream": "legacy"}));
+    let existing = [upstream("legacy", &json!([{"address": "a:1"}])), route];
+    let violations =
+        check(&existing, Op::Delete { kind: Kind::Upstream, name: Name::new("legacy").unwrap() });
+    assert!(violations[0].message.contains("gateway_api.uses"), "{violations:?}");
+}
