@@ -93,10 +93,8 @@ fn check_service(
             // but a person probably means the number.
             let is_number = port.bytes().all(|byte| byte.is_ascii_digit());
             if !registry::is_label(port) || (is_number && !upstream.belongs_to_controller()) {
-                let advice =
-                    "write the name of the Service's port, as http, or leave it out if there is only one";
-                violations
-                    .add(format_args!("{prefix}port"), format!("{port:?} is not a port name: {advice}"));
+                let message = format!("{port:?} is not a port name: {}", Target::PORT_ADVICE);
+                violations.add(format_args!("{prefix}port"), message);
             }
         }
         RegistryKind::Consul => {

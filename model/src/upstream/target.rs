@@ -4,7 +4,7 @@ use std::{borrow::Cow, net::IpAddr, time::Duration};
 
 use base::cidr::Cidr;
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, de::Error};
 
 use crate::{Name, defaults::is_default, duration::OptionalText, pattern, registry::ServiceQuery};
 
@@ -29,7 +29,7 @@ pub struct Target {
     #[schemars(length(min = 1, max = 253), extend("x-text" = "plain"))]
     pub service: Option<String>,
     /// For Kubernetes: the name of the Service's port. By default, its only port.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "read_port", skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63), extend("x-text" = "plain"))]
     pub port: Option<String>,
     /// For Consul: an instance must have all of these tags.
@@ -61,7 +61,15 @@ pub struct Target {
     pub zone: Option<String>,
 }
 
+fn read_port<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
+    Option::<String>::deserialize(from)
+        .map_err(|error| D::Error::custom(format!("{error}: {}", Target::PORT_ADVICE)))
+}
+
 impl Target {
+    pub(crate) const PORT_ADVICE: &str =
+        "write the name of the Service's port, as http, or leave it out if there is only one";
+
     fn weight_default() -> u16 {
         1
     }
