@@ -72,6 +72,7 @@ async fn only_a_missing_crd_counts_as_empty() {
         ((404, "<html>", true), true),
         ((403, "no", true), true),
         ((200, "{}", true), true),
+        ((200, r#"{"metadata": {"resourceVersion": "9"}, "items": [{"x": 1}]}"#, true), true),
     ] {
         assert!(!events(&[reply], is_optional, 1).await[0].starts_with("listed"), "{reply:?}");
     }

@@ -27,6 +27,7 @@ const STABLE_AFTER: Duration = Duration::from_secs(10);
 const MISSING_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum number of objects in a list.
 const OBJECTS_MAX: usize = 500_000;
+const UNREADABLE: &str = "the response is not that of a Kubernetes API server";
 
 /// The objects of one kind.
 #[derive(Debug, Clone)]
@@ -95,6 +96,12 @@ impl Watch {
             let Some(event) = self.events.next().await else { return self.fail("the watch has ended") };
             match event {
                 Ok(watcher::Event::Init) => list.clear(),
+                // The readers would skip such an object, so a list of them would count as empty.
+                Ok(watcher::Event::InitApply(object) | watcher::Event::Apply(object))
+                    if object.metadata.name.as_deref().is_none_or(str::is_empty) =>
+                {
+                    return self.fail(UNREADABLE);
+                }
                 Ok(watcher::Event::InitApply(_)) if list.len() == OBJECTS_MAX => {
                     return self
                         .fail(&format!("there are more than {OBJECTS_MAX} objects; set `namespaces`"));
@@ -159,7 +166,6 @@ fn is_missing_kind(error: &watcher::Error) -> bool {
 
 fn describe(error: &watcher::Error) -> String {
     use watcher::Error::{InitialListFailed, NoResourceVersion, WatchError, WatchFailed, WatchStartFailed};
-    const UNREADABLE: &str = "the response is not that of a Kubernetes API server";
     let cause = match error {
         InitialListFailed(cause) | WatchStartFailed(cause) | WatchFailed(cause) => cause,
         WatchError(status) => return format!("the watch ends with {}: {}", status.code, status.message),
