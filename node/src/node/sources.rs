@@ -31,7 +31,8 @@ const RECENT_FILE: StoredFile = StoredFile("recent-answers");
 const RECENT_SHARE: usize = 8;
 /// The delay after a change. It combines writes, and lets a source answer before members are asked.
 const DELAY: Duration = Duration::from_millis(200);
-/// How often a failed write is repeated, and unused sources are removed from the files.
+/// How often a failed write is repeated, unused sources are removed from the files, and [`FILE`] is
+/// touched.
 const WRITE_INTERVAL: Duration = Duration::from_secs(30);
 /// The backoff between questions to the members while a source has no answer.
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(250), max: Duration::from_secs(10) };
@@ -101,7 +102,15 @@ fn overlay(older: SourceAnswers, newer: SourceAnswers) -> SourceAnswers {
 
 /// Returns the answers in the data directory `data`. Blocks on file I/O.
 pub(crate) fn load(data: &Path) -> SourceAnswers {
-    overlay(FILE.load_json(data), RECENT_FILE.load_json(data))
+    let mut answers = overlay(FILE.load_json(data), RECENT_FILE.load_json(data));
+    // The previous process may have run for one more interval after its last touch.
+    let downtime = FILE.age(data).unwrap_or_default().saturating_sub(WRITE_INTERVAL);
+    for (_, answer) in &mut answers {
+        if let Resolution::Listed(listing) = answer {
+            listing.add_downtime(downtime);
+        }
+    }
+    answers
 }
 
 /// Stores the answers whenever they change. After a crash between the two writes, the recent answers
@@ -117,7 +126,9 @@ pub(crate) async fn keep_stored(node: Arc<Node>) {
         if is_due && FILE.update_json(data, sources.answers_to_store(), &mut written).await {
             (recent, written_at) = (Vec::new(), Instant::now());
         }
-        RECENT_FILE.update_json(data, recent.clone(), &mut written_recent).await;
+        if RECENT_FILE.update_json(data, recent.clone(), &mut written_recent).await {
+            FILE.touch(data).await;
+        }
         sleep(DELAY).await;
         let _ = tokio::time::timeout(WRITE_INTERVAL, changes.changed()).await;
     }
@@ -165,4 +176,26 @@ async fn ask_members(node: &Node, member: &Member, missing: Vec<Source>) {
     received.answers.values().for_each(|answers| node.sources.table.adopt(answers));
     // This node answers too.
     node.sources.has_asked.fetch_or(received.silent.is_empty() || received.answers.len() > 1, Relaxed);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs::File, time::SystemTime};
+
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_downtime_counts_from_the_last_touch() {
+        let dir = tempfile::tempdir().unwrap();
+        let service = json!({"registry": "dc1", "service": "billing", "tags": []});
+        assert!(FILE.save(dir.path(), json!([[service, {"instances": []}]]).to_string().as_bytes()));
+        let downtime_ms = || json!(load(dir.path()))[0][1]["downtime_ms"].as_u64().unwrap();
+        let stopped = SystemTime::now() - WRITE_INTERVAL - Duration::from_secs(3_600);
+        File::open(dir.path().join(FILE.0)).unwrap().set_modified(stopped).unwrap();
+        assert!(downtime_ms() > 3_000_000);
+        FILE.touch(dir.path()).await;
+        assert_eq!(downtime_ms(), 0);
+    }
 }

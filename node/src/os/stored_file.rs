@@ -1,7 +1,12 @@
 //! Files in the data directory whose loss does little harm, because the other members can supply
 //! their content. Each is one record with a checksum, and is replaced atomically.
 
-use std::{io::ErrorKind, path::Path};
+use std::{
+    fs::File,
+    io::ErrorKind,
+    path::Path,
+    time::{Duration, SystemTime},
+};
 
 use base::file::write_atomically;
 use journal::encryption;
@@ -34,6 +39,17 @@ impl StoredFile {
             .and_then(|stored| write_atomically(&file, &stored))
             .inspect_err(|error| tracing::warn!(%error, file = %file.display(), "can't store a file"))
             .is_ok()
+    }
+
+    /// Returns the time since the file was last saved or touched. Blocks on file I/O.
+    pub(crate) fn age(self, data: &Path) -> Option<Duration> {
+        data.join(self.0).metadata().ok()?.modified().ok()?.elapsed().ok()
+    }
+
+    /// Records that the file is still up to date, if it exists.
+    pub(crate) async fn touch(self, data: &Path) {
+        let file = data.join(self.0);
+        let _ = panics::spawn_blocking(move || File::open(file)?.set_modified(SystemTime::now())).await;
     }
 
     /// Like [`Self::load`], for JSON.

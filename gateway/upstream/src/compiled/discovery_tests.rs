@@ -13,7 +13,10 @@ use model::{
 use serde_json::{Value, json};
 
 use super::*;
-use crate::{health::view::targets_health, sources::SourceAnswers};
+use crate::{
+    health::view::targets_health,
+    sources::{Resolution, SourceAnswers},
+};
 
 /// An upstream `u` that is compiled again like by the installer.
 struct Fixture {
@@ -138,6 +141,25 @@ fn a_stored_hold_ends_at_its_original_time() {
         let mut after = Fixture::with_hold("2m");
         after.context.sources.adopt(&serde_json::from_value::<SourceAnswers>(stored.clone()).unwrap());
         assert_eq!(after.refresh(), expected);
+        assert_eq!(after.publish(&[]), expected);
+    }
+}
+
+#[test]
+fn the_downtime_of_a_node_counts_towards_the_hold_until_the_registry_lists_instances() {
+    for (downtime_s, is_confirmed, expected) in
+        [(5, false, vec![1]), (120, false, Vec::new()), (120, true, vec![1])]
+    {
+        let (mut before, mut after) = (Fixture::with_hold("2m"), Fixture::with_hold("2m"));
+        before.publish(&[(1, Ready)]);
+        let mut stored = before.context.sources.take_unstored();
+        let Resolution::Listed(listing) = &mut stored[0].1 else { panic!("no listing") };
+        listing.add_downtime(Duration::from_secs(downtime_s));
+        after.context.sources.adopt(&stored);
+        assert_eq!(after.refresh(), [1]);
+        if is_confirmed {
+            after.publish(&[(1, Ready)]);
+        }
         assert_eq!(after.publish(&[]), expected);
     }
 }

@@ -1,7 +1,10 @@
 //! The answers of registries. The table remembers the ready instances before an empty answer, and
 //! each upstream decides how long it holds them.
 
-use std::sync::{Arc, atomic::Ordering::Relaxed};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use base::clock;
 use model::registry::{Instance, Readiness, ServiceQuery};
@@ -21,6 +24,9 @@ pub struct Listing {
     /// When the registry began to report no instance at all, in milliseconds since the Unix epoch.
     /// `instances` then has the instances that were ready just before.
     pub(crate) vanished_ms: Option<u64>,
+    /// How long the node has been down since the registry gave this answer.
+    #[serde(default)]
+    downtime_ms: u64,
 }
 
 impl Listing {
@@ -30,15 +36,22 @@ impl Listing {
         instances.dedup_by_key(|instance| instance.address);
         instances.sort_by_key(|instance| instance.readiness);
         instances.truncate(INSTANCES_MAX);
-        Self { instances: instances.into(), vanished_ms: None }
+        Self { instances: instances.into(), vanished_ms: None, downtime_ms: 0 }
     }
 
-    /// Returns the listing that follows this one after an empty answer.
+    /// Records that the node was down while this listing was stored.
+    pub fn add_downtime(&mut self, downtime: Duration) {
+        self.downtime_ms = self.downtime_ms.saturating_add(clock::millis(downtime));
+    }
+
+    /// Returns the listing that follows this one after an empty answer. The node's downtime counts
+    /// towards the hold, because the instances may have left at its start. An outage of the registry
+    /// does not count, because the node has used the instances meanwhile.
     fn vanish(&self) -> Self {
         let ready = self.instances.iter().filter(|instance| instance.readiness == Readiness::Ready);
         let instances: Arc<[Instance]> = ready.cloned().collect();
-        let vanished_ms = self.vanished_ms.or_else(|| (!instances.is_empty()).then(clock::unix_ms));
-        Self { instances, vanished_ms }
+        let start_ms = (!instances.is_empty()).then(|| clock::unix_ms().saturating_sub(self.downtime_ms));
+        Self { instances, vanished_ms: self.vanished_ms.or(start_ms), downtime_ms: 0 }
     }
 }
 
