@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use model::{
     Name,
-    api::{GetTargetHealth, TargetHealth, TargetHealthReport},
+    api::{EmptySource, GetTargetHealth, TargetHealth, TargetHealthReport},
     duration,
 };
 
@@ -54,6 +54,9 @@ fn format_health(health: &TargetHealthReport, names: &NodeNames) -> String {
     let table = table.column("WHY", |item| item.why.as_deref().unwrap_or_default());
     let mut text = table.with_optional(&["CHECKS", "WEIGHT"]).text();
     text.push_str(&omitted_rows(health.targets.saturating_sub(items.len())));
+    for EmptySource { upstream, target, why } in &health.empty {
+        text.push_str(&format!("upstream {upstream} has no target from {target}: {why}\n"));
+    }
     let drained = items.iter().filter(|item| item.state == "drained").count();
     let failing = health.out.saturating_sub(drained);
     text.push_str(&format!("{failing} of {} targets are unavailable", health.targets));
@@ -112,5 +115,14 @@ mod tests {
         assert!(words.contains("ejected for 10s fail on gw-1 reset u b:1 2 7 drained"), "{text}");
         let end = "1 more are not shown\n1 of 3 targets are unavailable, 1 drained; no answer from gw-2\n";
         assert!(text.ends_with(end), "{text}");
+    }
+
+    #[test]
+    fn an_empty_source_is_shown_with_the_reason() {
+        let empty = json!([{"upstream": "u", "target": "dc1:billing[v3]", "why": "wrong tag"}]);
+        let report = json!({"targets": 0, "out": 0, "items": [], "empty": empty});
+        let names: NodeNames = [(NodeId(1), "gw-1")].into_iter().collect();
+        let text = format_health(&serde_json::from_value(report).unwrap(), &names);
+        assert!(text.contains("upstream u has no target from dc1:billing[v3]: wrong tag\n"), "{text}");
     }
 }

@@ -48,7 +48,7 @@ pub use upstream::{
         checks::{CheckResult, Checks},
         diagnosis::{FailingName, FailingTarget, TargetFault},
     },
-    sources::{LookupFailure, Resolution, Source, SourceAnswers, Sources},
+    sources::{LookupFailure, NoInstance, Resolution, Source, SourceAnswers, Sources},
 };
 
 pub use gateway::{Gateway, Installed, trial};

@@ -35,7 +35,7 @@ use self::{failure::LookupStatus, schedule::Schedule};
 pub use answers::SourceAnswers;
 pub use lookup::{DnsMetrics, start};
 pub use resolver::LookupFailure;
-pub use services::Listing;
+pub use services::{Listing, NoInstance, ServiceAnswer};
 
 /// A source of targets.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -122,6 +122,8 @@ pub struct WatchedSource {
     is_unstored: AtomicBool,
     /// For a service: true once its registry has answered.
     is_published: AtomicBool,
+    /// For a service: why the last answer had no instance.
+    no_instance: Mutex<Option<(NoInstance, String)>>,
     /// For a DNS name: when it is resolved again.
     pub(crate) schedule: Arc<Schedule>,
     status: Mutex<LookupStatus>,
@@ -173,6 +175,7 @@ impl Sources {
             users: Mutex::default(),
             is_unstored: false.into(),
             is_published: false.into(),
+            no_instance: Mutex::default(),
             schedule: Arc::default(),
             status: Mutex::default(),
         });

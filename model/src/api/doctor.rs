@@ -64,7 +64,7 @@ problems! {
     FileBroken "The last save of the files of `gwnode serve` has errors.";
     FloatingIpDown "No node can hold a floating IP, or another machine answers for it.";
     FloatingIpAtRisk "Only one node can hold a floating IP, or a node can't because it misses targets.";
-    NameUnresolved "The DNS name of a target has no address, or the name server fails.";
+    NameUnresolved "The DNS name or the port name of a target is unknown, or the name server fails.";
     TargetsOut "Targets of an upstream are ejected or unhealthy, or their requests fail.";
     TargetsHeld "An upstream keeps targets that have all vanished at once from their source.";
     ProviderDown "An identity provider can't be reached, or refuses the gateway.";

@@ -54,9 +54,24 @@ pub struct TargetHealthReport {
     pub out: usize,
     /// The targets, at most 1,000. Targets that are not in use come first.
     pub items: Vec<TargetHealth>,
+    /// The services without instances, and the `registered` entries without leases, on any node. At
+    /// most 1,000. They don't count as targets.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub empty: Vec<EmptySource>,
     /// The nodes that have not answered. Nodes that have shut down gracefully are left out.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub silent: Vec<NodeId>,
+}
+
+/// An entry of an upstream's `targets` that provides no target.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+pub struct EmptySource {
+    /// The name of the upstream.
+    pub upstream: Name,
+    /// The service, as in `prod:shop/orders:http`, or `registered`.
+    pub target: String,
+    /// Why it provides no target.
+    pub why: String,
 }
 
 /// The state of a target.

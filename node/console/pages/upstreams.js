@@ -26,16 +26,17 @@ const loadTraffic = () => api.traffic({ by: "target", since: timeRange(), limit:
 
 /** The targets of some upstreams. @param {string[]} upstreams */
 export async function loadTargets(upstreams) {
-  if (upstreams.length === 0) return [];
+  if (upstreams.length === 0) return { rows: [], empty: [] };
   const [traffic, ...reports] = await Promise.all([
     loadTraffic(),
     ...upstreams.map((name) => api.targets(name)),
   ]);
-  return withTraffic(reports.flatMap((report) => report.items), traffic);
+  const rows = withTraffic(reports.flatMap((report) => report.items), traffic);
+  return { rows, empty: reports.flatMap((report) => report.empty ?? []) };
 }
 
 export async function load() {
-  const [{ items, targets, out }, traffic] = await Promise.all([api.targets(), loadTraffic()]);
+  const [{ items, targets, out, empty = [] }, traffic] = await Promise.all([api.targets(), loadTraffic()]);
   const rows = withTraffic(items, traffic);
   const drained = items.filter((item) => item.state === "drained").length;
   const state = out === 0 ? "The servers behind the routes. All targets are available." : [
@@ -49,7 +50,7 @@ export async function load() {
       targets > items.length &&
       ` Only ${count(items.length)} are listed here; the search finds all upstreams.`,
     ], changeButton("Add an upstream", (forms) => forms.editYaml(undefined, "upstream"), "primary")),
-    card("", targetTable(rows, "orders, state:ejected or p99>100")),
+    card("", targetTable({ rows, empty }, "orders, state:ejected or p99>100")),
   ];
 }
 
@@ -91,8 +92,19 @@ function drainButton(target) {
   return changeButton(target.drain ? "Undrain" : "Drain", () => toggleDrain(target), "small", true);
 }
 
+/**
+ * The targets, and why sources provide none.
+ * @param {{rows: Target[], empty: Api.EmptySource[]}} targets @param {string} [filter]
+ */
+export function targetTable({ rows, empty }, filter) {
+  const notes = empty.map(({ upstream, target, why }) =>
+    h("p", { class: "quiet" }, `Upstream ${upstream} has no target from ${target}: ${why}`)
+  );
+  return [rowTable(rows, filter), notes];
+}
+
 /** @param {Target[]} rows @param {string} [filter] */
-export function targetTable(rows, filter) {
+function rowTable(rows, filter) {
   const upstream = nameColumn("upstream", (/** @type {typeof rows[number]} */ row) => row.upstream);
   const source = { name: "Source", field: "source", value: (/** @type {Target} */ row) => row.source };
   const hasUpstream = filter || rows.some((row) => row.upstream !== rows[0].upstream);

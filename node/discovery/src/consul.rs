@@ -13,6 +13,7 @@ use futures::{
 };
 use model::registry::ServiceQuery;
 use tokio::time::{Instant, sleep, timeout_at};
+use upstream::sources::NoInstance;
 
 pub(crate) use self::agent::Agent;
 use self::{
@@ -46,12 +47,13 @@ impl Drop for Service {
 
 impl Service {
     fn publish(&self, context: &Context) {
+        let Some(answer) = &self.answer else { return };
         for (query, _) in &self.queries {
-            match &self.answer {
-                Some(Ok(instances)) => context.sources.publish(query, health::select(instances, &query.tags)),
-                Some(Err(_)) => context.sources.report_failure(query),
-                None => {}
-            }
+            let selected = match answer {
+                Ok(instances) => health::select(instances, &query.tags),
+                Err(reason) => Err((NoInstance::Failure, reason.clone())),
+            };
+            context.sources.publish(query, selected);
         }
     }
 }

@@ -3,16 +3,14 @@
 
 mod table;
 
-use std::{
-    collections::{BTreeSet, HashSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use futures::{StreamExt, future::join_all};
-use model::{Config, Name, registry::ServiceQuery};
+use model::{Config, Name};
 use tokio::time::timeout;
+use upstream::sources::NoInstance;
 
-use self::table::{Answer, Table};
+use self::table::Table;
 use crate::{
     api_server::{self, Collection, Event},
     context::{Context, Queries},
@@ -42,13 +40,14 @@ async fn connect(context: &Context, secrets: &Config) -> kube::Client {
     let reporter = context.failures.reporter(&context.name, "credentials");
     let mut new_services = context.sources.new_services();
     loop {
-        match api_server::connect(&context.registry, secrets, &context.connector) {
+        let reason = match api_server::connect(&context.registry, secrets, &context.connector) {
             Ok(client) => return client,
-            Err(reason) => reporter.fail(reason),
-        }
+            Err(reason) => reason,
+        };
         for (query, _) in context.queries().values().flatten() {
-            context.sources.report_failure(query);
+            context.sources.publish(query, Err((NoInstance::Failure, reason.clone())));
         }
+        reporter.fail(reason);
         let _ = timeout(CREDENTIALS_INTERVAL, new_services.changed()).await;
     }
 }
@@ -58,25 +57,15 @@ struct Follower<'c> {
     context: &'c Context,
     /// `None` for all namespaces.
     namespace: Option<&'c Name>,
-    /// `None` before the first complete list.
-    table: Option<Table>,
-    is_failing: bool,
+    /// `None` before the first complete list. A failure replaces the table until the next list.
+    table: Option<Result<Table, String>>,
     /// May still have services that are no longer used. `Sources` ignores their answers.
     queries: Queries,
-    /// The queries whose wrong port has been logged.
-    logged: HashSet<ServiceQuery>,
 }
 
 impl<'c> Follower<'c> {
     fn new(context: &'c Context, namespace: Option<&'c Name>) -> Self {
-        Self {
-            context,
-            namespace,
-            table: None,
-            is_failing: false,
-            queries: Queries::new(),
-            logged: HashSet::new(),
-        }
+        Self { context, namespace, table: None, queries: Queries::new() }
     }
 
     async fn run(mut self, client: kube::Client) {
@@ -125,7 +114,6 @@ impl<'c> Follower<'c> {
         if let Some(namespace) = self.namespace {
             queries.retain(|service, _| service.split('/').next() == Some(namespace.as_str()));
         }
-        self.logged.retain(|query| queries.contains_key(&query.service));
         self.queries = queries;
         let mut unanswered = BTreeSet::new();
         for (service, queries) in &self.queries {
@@ -139,35 +127,25 @@ impl<'c> Follower<'c> {
 
     /// Returns the services whose answers may have changed.
     fn apply(&mut self, event: Event) -> Vec<String> {
-        self.is_failing = matches!(event, Event::Failed(_));
-        match event {
-            Event::Put(slice) => return self.table.as_mut().map_or_else(Vec::new, |table| table.put(&slice)),
-            Event::Deleted(slice) => {
-                return self.table.as_mut().and_then(|table| table.remove(&slice)).into_iter().collect();
-            }
-            Event::Listed(slices) => self.table = Some(Table::new(&slices)),
-            Event::Failed(_) => {}
+        match (event, &mut self.table) {
+            (Event::Put(slice), Some(Ok(table))) => return table.put(&slice),
+            (Event::Deleted(slice), Some(Ok(table))) => return table.remove(&slice).into_iter().collect(),
+            (Event::Put(_) | Event::Deleted(_), _) => return Vec::new(),
+            (Event::Listed(slices), table) => *table = Some(Ok(Table::new(&slices))),
+            (Event::Failed(reason), table) => *table = Some(Err(reason)),
         }
         self.read_queries();
         self.queries.keys().cloned().collect()
     }
 
-    fn publish(&mut self, service: &str) {
-        let sources = &self.context.sources;
+    fn publish(&self, service: &str) {
+        let Some(table) = &self.table else { return };
         for (query, _) in self.queries.get(service).into_iter().flatten() {
-            // During a failure the table is out of date. The other members may know more.
-            match self.table.as_ref().filter(|_| !self.is_failing).map(|table| table.answer(query)) {
-                Some(Answer::Instances(instances)) => sources.publish(query, instances),
-                Some(Answer::WrongPort(ports)) => {
-                    if self.logged.insert(query.clone()) {
-                        let advice = "set the target's `port` to the name of one of the Service's ports";
-                        tracing::warn!(service = %query, ?ports, advice, "a target selects no port");
-                    }
-                    sources.publish(query, Vec::new());
-                }
-                None if !self.is_failing => {}
-                Some(Answer::Unreadable) | None => sources.report_failure(query),
-            }
+            let answer = match table {
+                Ok(table) => table.answer(query),
+                Err(reason) => Err((NoInstance::Failure, reason.clone())),
+            };
+            self.context.sources.publish(query, answer);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Combines the state of targets on all nodes into one list.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
     Name, NodeId,
@@ -51,7 +51,9 @@ fn merge(
 ) -> TargetHealthReport {
     let (answered, mut targets, mut out) = (reports.len(), 0, 0);
     let mut rows: BTreeMap<(Name, String), Vec<(NodeId, TargetHealth)>> = BTreeMap::new();
+    let mut empty = BTreeSet::new();
     for (id, report) in reports {
+        empty.extend(report.empty);
         // A node may have more targets than it lists.
         (targets, out) = (report.targets.max(targets), report.out.max(out));
         for item in report.items {
@@ -66,7 +68,8 @@ fn merge(
     for item in &mut items {
         item.summary = summarize(&item.nodes, answered, name);
     }
-    TargetHealthReport { targets, out, items, silent: Vec::new() }
+    let empty = empty.into_iter().take(LISTED_TARGETS_MAX).collect();
+    TargetHealthReport { targets, out, items, empty, silent: Vec::new() }
 }
 
 /// Combines what the nodes report about one target.
@@ -138,9 +141,12 @@ mod tests {
                     "checked": true, "found": [{"node_id": 0, "well": true, "age_ms": 1}],
                     "why": (id == NodeId(3)).then_some("refused"),
                 });
-                (id, serde_json::from_value(json!({"targets": 1, "out": 0, "items": [item]})).unwrap())
+                let empty = json!([{"upstream": "u", "target": "registered", "why": "no lease"}]);
+                let report = json!({"targets": 1, "out": 0, "items": [item], "empty": empty});
+                (id, serde_json::from_value(report).unwrap())
             });
             let report = merge(reports.collect(), &|id| format!("gw-{id}"));
+            assert_eq!(report.empty.len(), 1);
             let item = &report.items[0];
             assert_eq!((&*item.state, &*item.summary), (state, summary));
             assert_eq!(item.why.as_deref(), Some("refused"));

@@ -11,8 +11,9 @@ const UPSTREAMS_MAX: usize = 50;
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let Ok(plan) = visit.node.with_gateway(Gateway::plan) else { return Vec::new() };
     let found = plan.config().upstreams.keys().filter_map(|name| {
-        let held = Some(plan.upstream(name)?.held_targets()).filter(|held| !held.is_empty())?;
-        let what = format!("upstream {name} has lost its targets at once, and holds {}", list_names(&held));
+        let upstream = plan.upstream(name)?;
+        let (why, held) = (upstream.why_held()?, list_names(&upstream.held_targets()));
+        let what = format!("upstream {name} has lost its targets at once, and holds {held}: {why}");
         let clients = "not affected while the held targets work and `hold` lasts";
         let next = format!(
             "check the registry, or the hosts that register themselves: gwctl targets --upstream {name}"

@@ -1,8 +1,9 @@
-//! Checks whether the registries answer this node.
+//! Checks whether the registries answer this node, and have the ports that targets name.
 
 use std::time::Duration;
 
 use discovery::Failure;
+use gateway::{Gateway, NoInstance};
 use model::{
     Name,
     api::{FoundProblem, ProblemKind},
@@ -12,10 +13,12 @@ use super::CheckContext;
 
 /// A registry is down after it has failed for this long.
 const DOWN_AFTER: Duration = Duration::from_secs(10);
+/// The maximum number of wrong ports that are reported.
+const PORTS_MAX: usize = 50;
 
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     let failures = visit.node.registry_failures.current();
-    failures.iter().filter_map(|(name, failure)| describe(name, failure)).collect()
+    failures.iter().filter_map(|(name, failure)| describe(name, failure)).chain(check_ports(visit)).collect()
 }
 
 fn describe(name: &Name, failure: &Failure) -> Option<FoundProblem> {
@@ -25,6 +28,22 @@ fn describe(name: &Name, failure: &Failure) -> Option<FoundProblem> {
     let next =
         format!("check the registry, its address, credentials and permissions: gwctl registry get {name}");
     (*duration >= DOWN_AFTER).then(|| FoundProblem::new(ProblemKind::RegistryDown, name, what, clients, next))
+}
+
+/// Reports the targets whose Service has endpoints, but not the port. Other empty services are normal.
+fn check_ports(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let Ok(plan) = visit.node.with_gateway(Gateway::plan) else { return Vec::new() };
+    let upstreams = plan.config().upstreams.keys().filter_map(|name| plan.upstream(name));
+    let targets = upstreams.flat_map(|upstream| upstream.spec.targets.iter().map(move |one| (upstream, one)));
+    let found = targets.filter(|(_, target)| target.weight > 0).filter_map(|(upstream, target)| {
+        let (name, label) = (&upstream.name, target.label());
+        let (_, why) = upstream.no_instance(&label).filter(|(cause, _)| *cause == NoInstance::WrongPort)?;
+        let what = format!("the target {label} of upstream {name} selects no port: {why}");
+        let clients = "requests get 503 while the upstream has no other target, and holds none";
+        let next = format!("correct the target's `port`, or the Service: gwctl upstream get {name}");
+        Some(FoundProblem::new(ProblemKind::NameUnresolved, label, what, clients, next))
+    });
+    found.take(PORTS_MAX).collect()
 }
 
 #[cfg(test)]

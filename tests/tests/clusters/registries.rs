@@ -121,6 +121,11 @@ fn check_empty_answers_are_held(site: &Site, api: &ApiServer) {
 
     api.put_endpoints("shop/orders", &[pod.address]);
     site.wait_for_no_problem("TargetsHeld");
+
+    site.apply("upstreams: {brief: {targets: [{registry: east, service: shop/orders, port: htp}]}}");
+    site.wait_for_problem("NameUnresolved", &["upstream brief", "ports: http"]);
+    site.apply("upstreams: {brief: {targets: [{registry: east, service: shop/orders, port: http}]}}");
+    site.wait_for_no_problem("NameUnresolved");
 }
 
 fn check_tags_and_checks_of_consul(site: &Site, consul: &Consul) {

@@ -159,9 +159,9 @@ reasons! {
     /// Next: Shorten the timeouts of the upstream that the policy asks.
     PolicyTimeout "policy_timeout" "timeout" Server,
     // Problems with the upstream.
-    /// No target of the upstream has a known address, or all targets are drained.
-    /// Next: `gwctl targets` shows the targets. Check their names in the DNS, or end a drain with
-    /// `gwctl upstream undrain`.
+    /// No target of the upstream has a known address, or all targets are drained or not ready.
+    /// Next: `gwctl targets` says why. Check the DNS, the registry or the hosts that register
+    /// themselves, or end a drain with `gwctl upstream undrain`.
     NoTarget "no_target" "unavailable" Unreachable,
     /// The upstream has as many requests or connections as its `limits` allow.
     /// Next: Raise the limits, or add targets.

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::{
     health::view::targets_health,
-    sources::{Resolution, SourceAnswers},
+    sources::{NoInstance, Resolution, SourceAnswers},
 };
 
 /// An upstream `u` that is compiled again like by the installer.
@@ -66,7 +66,7 @@ impl Fixture {
 
     fn publish(&mut self, instances: &[(u8, Readiness)]) -> Vec<u8> {
         let instances = instances.iter().map(|(host, readiness)| instance(*host, *readiness));
-        self.context.sources.publish(&service(), instances.collect());
+        self.context.sources.publish(&service(), Ok(instances.collect()));
         self.refresh()
     }
 
@@ -97,11 +97,14 @@ fn requests_wait_for_the_first_answer_and_a_failure_keeps_the_last_one() {
     let mut fixture = Fixture::with_hold("2m");
     assert!(fixture.upstream.is_resolving);
     assert_eq!(fixture.context.sources.services(), [(service(), false)]);
-    fixture.context.sources.report_failure(&service());
+    fixture.context.sources.publish(&service(), Err((NoInstance::Failure, "403\n".to_owned())));
     assert!(fixture.refresh().is_empty() && !fixture.upstream.is_resolving);
     assert_eq!(fixture.rows(), ["kubernetes prod:shop/orders unresolved"]);
+    let report = targets_health(std::iter::once(&fixture.upstream), None);
+    assert_eq!(report.items[0].why.as_deref(), Some("the registry has failed: 403 "));
+    assert!(report.empty.is_empty());
     fixture.publish(&[(1, Ready)]);
-    fixture.context.sources.report_failure(&service());
+    fixture.context.sources.publish(&service(), Err((NoInstance::Failure, "403\n".to_owned())));
     assert_eq!(fixture.refresh(), [1]);
     assert_eq!(fixture.context.sources.services(), [(service(), true)]);
 }
@@ -120,6 +123,23 @@ fn an_empty_answer_holds_the_ready_targets_until_a_connection_fails() {
     assert!(fixture.upstream.targets_changed_ms > 0);
     assert_eq!(fixture.publish(&[(1, Ready)]), [1]);
     assert!(fixture.upstream.held_targets().is_empty());
+}
+
+#[test]
+fn held_targets_and_an_empty_source_have_the_reason_of_the_registry() {
+    let [held, empty] = ["2m", "0s"].map(|hold| {
+        let mut fixture = Fixture::with_hold(hold);
+        fixture.publish(&[(1, Ready)]);
+        fixture.context.sources.publish(&service(), Err((NoInstance::WrongPort, "two ports".to_owned())));
+        fixture.refresh();
+        let report = targets_health(std::iter::once(&fixture.upstream), None);
+        assert_eq!(fixture.upstream.why_held().as_deref(), (hold == "2m").then_some("two ports"));
+        fixture.publish(&[(1, Ready)]);
+        assert_eq!(fixture.upstream.no_instance("prod:shop/orders"), None);
+        report
+    });
+    assert_eq!((held.items[0].why.as_deref(), held.empty.len()), (Some("it is held: two ports"), 0));
+    assert_eq!((empty.targets, empty.items.len(), empty.empty[0].why.as_str()), (0, 0, "two ports"));
 }
 
 #[test]
@@ -168,7 +188,7 @@ fn the_downtime_of_a_node_counts_towards_the_hold_until_the_registry_lists_insta
 fn instances_have_their_zone_and_weight() {
     let mut fixture = Fixture::new(&json!({"registry": "prod", "service": "shop/orders", "weight": 2}));
     let near = Instance { zone: Some("a".into()), weight: 3, ..instance(2, Ready) };
-    fixture.context.sources.publish(&service(), vec![instance(1, Ready), near]);
+    fixture.context.sources.publish(&service(), Ok(vec![instance(1, Ready), near]));
     assert_eq!(fixture.refresh(), [2, 1]);
     let items = targets_health(std::iter::once(&fixture.upstream), Some("10.0.0.2:80")).items;
     assert_eq!((items[0].zone.as_deref(), items[0].weight), (Some("a"), 6));

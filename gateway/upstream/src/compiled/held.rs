@@ -44,6 +44,11 @@ impl CompiledUpstream {
         }
     }
 
+    /// Returns why the first held endpoint is held, or `None` if there is none.
+    pub fn why_held(&self) -> Option<String> {
+        Some(self.why_empty(self.endpoints.all().iter().find(|one| one.is_held())?.target()))
+    }
+
     /// Returns the labels of the held endpoints that get requests.
     pub fn held_targets(&self) -> Vec<String> {
         self.endpoints.all().iter().filter(|one| one.is_held()).map(|one| one.label.to_string()).collect()

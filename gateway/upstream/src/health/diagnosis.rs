@@ -14,7 +14,7 @@ use crate::{
         state::TargetState,
     },
     retry::FailureKind,
-    sources::LookupFailure,
+    sources::{LookupFailure, NoInstance, Source, WatchedSource},
 };
 
 /// A target with this many failures in a row fails, even if it is not ejected.
@@ -104,6 +104,29 @@ impl CompiledUpstream {
             Some(FailingName { name: name.entry.name().to_owned(), failure, has_addresses })
         });
         failing.collect()
+    }
+
+    /// Returns the service of the target with this label.
+    pub(crate) fn service(&self, target: &str) -> Option<&WatchedSource> {
+        let mut services = self.services.iter().map(|service| &*service.entry);
+        services.find(|one| matches!(&one.source, Source::Service(query) if query.to_string() == target))
+    }
+
+    /// Returns why the registry provides no instance for the target with this label.
+    pub fn no_instance(&self, target: &str) -> Option<(NoInstance, String)> {
+        self.service(target)?.no_instance()
+    }
+
+    /// Describes why a service or `registered` has no targets, or only held ones.
+    pub(crate) fn why_empty(&self, target: &str) -> String {
+        match self.service(target).map(WatchedSource::no_instance) {
+            None => "no host has a current lease".to_owned(),
+            Some(None) => "the service has no instance".to_owned(),
+            Some(Some((NoInstance::Failure, why))) => {
+                format!("the service was empty, then the registry failed: {why}")
+            }
+            Some(Some((_, why))) => why,
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use std::{
 use gateway_core::support::timer;
 use model::{
     NodeId,
-    api::{LISTED_TARGETS_MAX, TargetCheckResult, TargetHealth, TargetHealthReport},
+    api::{EmptySource, LISTED_TARGETS_MAX, TargetCheckResult, TargetHealth, TargetHealthReport},
     drain::canonical_address,
     registry::Readiness,
     upstream::Target,
@@ -20,7 +20,6 @@ use super::check_history::result_ttl_ms;
 use crate::{
     compiled::CompiledUpstream,
     endpoint::{Endpoint, health::is_ejected, source_name, state::TargetState},
-    sources::{Source, outdated::Subscription},
 };
 
 /// One address of a target, or a DNS name or a service without an answer.
@@ -38,7 +37,8 @@ pub fn targets_health<'u>(
 ) -> TargetHealthReport {
     timer::refresh();
     let only = only.map(canonical_address);
-    let rows = upstreams.flat_map(|upstream| list_rows(upstream));
+    let mut empty = Vec::new();
+    let rows = upstreams.flat_map(|upstream| list_rows(upstream, &mut empty));
     let rows = rows.filter(|row| only.as_deref().is_none_or(|address| row.matches(address)));
     // Each state is read once, because it may change during the sort.
     let mut rows: Vec<_> = rows.map(|row| (row.state(), row)).collect();
@@ -47,25 +47,28 @@ pub fn targets_health<'u>(
         (*state == "in_use", row.key()).cmp(&(*other_state == "in_use", other.key()))
     });
     let items = rows.iter().take(LISTED_TARGETS_MAX).map(|(state, row)| row.describe(state)).collect();
-    TargetHealthReport { targets, out, items, silent: Vec::new() }
+    empty.truncate(if only.is_some() { 0 } else { LISTED_TARGETS_MAX });
+    TargetHealthReport { targets, out, items, empty, silent: Vec::new() }
 }
 
-/// Returns a row for each address, and for each DNS name or service without an answer.
-fn list_rows(upstream: &CompiledUpstream) -> Vec<Row<'_>> {
+/// Returns a row for each address, and for each DNS name or service without an answer. Adds the
+/// other sources without an address to `empty`.
+fn list_rows<'u>(upstream: &'u CompiledUpstream, empty: &mut Vec<EmptySource>) -> Vec<Row<'u>> {
     let endpoints = || upstream.endpoints.all().iter().chain(upstream.drained.all());
     let resolved: HashSet<&str> = endpoints().map(Endpoint::target).collect();
-    let unresolved = upstream.spec.targets.iter().filter(|one| !resolved.contains(&*one.label()));
-    let unresolved = unresolved.filter(|one| one.address.is_some() || lacks_answer(upstream, one));
-    let rows = endpoints().map(|one| Row { upstream, target: one.target().into(), endpoint: Some(one) });
-    rows.chain(unresolved.map(|one| Row { upstream, target: one.label(), endpoint: None })).collect()
-}
-
-/// True if the target names a service for which the node has no answer.
-fn lacks_answer(upstream: &CompiledUpstream, target: &Target) -> bool {
-    let source = target.service_query().map(Source::Service);
-    upstream.services.iter().any(|Subscription { entry, .. }| {
-        Some(&entry.source) == source.as_ref() && !entry.resolution().0.is_known()
-    })
+    let mut rows: Vec<_> =
+        endpoints().map(|one| Row { upstream, target: one.target().into(), endpoint: Some(one) }).collect();
+    for spec in upstream.spec.targets.iter().filter(|one| !resolved.contains(&*one.label())) {
+        let target = spec.label();
+        let lacks_answer = upstream.service(&target).is_some_and(|one| !one.resolution().0.is_known());
+        if spec.address.is_some() || lacks_answer {
+            rows.push(Row { upstream, target, endpoint: None });
+        } else {
+            let why = upstream.why_empty(&target);
+            empty.push(EmptySource { upstream: upstream.name.clone(), target: target.into_owned(), why });
+        }
+    }
+    rows
 }
 
 impl<'u> Row<'u> {
@@ -137,9 +140,12 @@ impl<'u> Row<'u> {
             }
             "drained" if drain.is_none() => Some("its weight is 0".to_owned()),
             "unresolved" if self.source() == "dns" => Some("the DNS has returned no address".to_owned()),
-            "unresolved" => Some("the registry has not answered".to_owned()),
+            "unresolved" => Some(match self.upstream.no_instance(&self.target) {
+                Some((_, why)) => format!("the registry has failed: {why}"),
+                None => "the registry has not answered".to_owned(),
+            }),
             "in_use" if self.endpoint.is_some_and(Endpoint::is_held) => {
-                Some("it is held, because its source has lost all targets at once".to_owned())
+                Some(format!("it is held: {}", self.upstream.why_empty(&self.target)))
             }
             "unhealthy" | "ejected" => {
                 health.and_then(|one| one.problem.load_full()).map(|why| why.to_string())

@@ -6,15 +6,32 @@ use std::{
     time::Duration,
 };
 
-use base::clock;
+use base::{clock, text::shorten};
 use model::registry::{Instance, Readiness, ServiceQuery};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::{Resolution, Source, Sources};
+use super::{Resolution, Source, Sources, WatchedSource};
 
 /// The maximum number of instances that are used per service.
 const INSTANCES_MAX: usize = 10_000;
+/// The maximum length of a reason, which can quote a server.
+const REASON_CHARS_MAX: usize = 400;
+
+/// All instances of a service, in any order. Or why there is none, also in words for the user.
+pub type ServiceAnswer = Result<Vec<Instance>, (NoInstance, String)>;
+
+/// Why a registry provides no instance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NoInstance {
+    /// The service has no instance that the query selects. That is normal after a scale to zero.
+    Empty,
+    /// The service has instances, but the query selects none of its ports.
+    WrongPort,
+    /// The registry has failed. Known instances stay. Without any, requests stop waiting for a
+    /// first answer.
+    Failure,
+}
 
 /// The instances of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,9 +72,16 @@ impl Listing {
     }
 }
 
+impl WatchedSource {
+    /// Returns why the last answer for this service had no instance.
+    pub(crate) fn no_instance(&self) -> Option<(NoInstance, String)> {
+        self.no_instance.lock().clone()
+    }
+}
+
 impl Sources {
-    /// Returns the services that upstreams use, each with `true` if [`Self::publish`] was called for
-    /// this entry. Stored or adopted answers don't count.
+    /// Returns the services that upstreams use, each with `true` if the registry has answered for
+    /// this entry. Failures, and stored or adopted answers don't count.
     pub fn services(&self) -> Vec<(ServiceQuery, bool)> {
         let services = self.entries().into_iter().filter_map(|entry| match &entry.source {
             Source::Service(service) => Some((service.clone(), entry.is_published.load(Relaxed))),
@@ -72,22 +96,19 @@ impl Sources {
         self.service_added.subscribe()
     }
 
-    /// Stores a complete answer of a registry, in any order. It is ignored if no upstream uses the service.
-    pub fn publish(&self, service: &ServiceQuery, instances: Vec<Instance>) {
+    /// Stores an answer of a registry. It is ignored if no upstream uses the service.
+    pub fn publish(&self, service: &ServiceQuery, answer: ServiceAnswer) {
         let Some(entry) = self.find(&Source::Service(service.clone())) else { return };
-        let new = Listing::new(instances);
+        let clean = |why: &str| shorten(why, REASON_CHARS_MAX).replace(char::is_control, " ");
+        *entry.no_instance.lock() = answer.as_ref().err().map(|(cause, why)| (*cause, clean(why)));
+        if matches!(answer, Err((NoInstance::Failure, _))) {
+            return self.store(&entry, Resolution::Failed);
+        }
+        let new = Listing::new(answer.unwrap_or_default());
         self.update(&entry, |old| match old {
             Resolution::Listed(old) if new.instances.is_empty() => Some(Resolution::Listed(old.vanish())),
             _ => Some(Resolution::Listed(new)),
         });
         entry.is_published.store(true, Relaxed);
-    }
-
-    /// Records that the registry has failed. Known instances stay. Without any, requests stop waiting for
-    /// a first answer.
-    pub fn report_failure(&self, service: &ServiceQuery) {
-        if let Some(entry) = self.find(&Source::Service(service.clone())) {
-            self.store(&entry, Resolution::Failed);
-        }
     }
 }

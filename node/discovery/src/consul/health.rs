@@ -8,6 +8,7 @@ use http::{Response, StatusCode};
 use model::registry::{Instance, Readiness};
 use resolver::Resolver;
 use serde::Deserialize;
+use upstream::sources::{NoInstance, ServiceAnswer};
 
 /// The maximum number of concurrent lookups for the host names of one service.
 const LOOKUPS_MAX: usize = 16;
@@ -122,11 +123,18 @@ impl Entry {
 }
 
 /// Returns the instances that have all `tags`. As in Consul's own filter, case does not matter.
-pub(super) fn select(instances: &[TaggedInstance], tags: &[String]) -> Vec<Instance> {
+pub(super) fn select(instances: &[TaggedInstance], tags: &[String]) -> ServiceAnswer {
     let fits = |one: &TaggedInstance| {
         tags.iter().all(|tag| one.tags.iter().any(|own| own.eq_ignore_ascii_case(tag)))
     };
-    instances.iter().filter(|one| fits(one)).map(|one| one.instance.clone()).collect()
+    let selected: Vec<_> = instances.iter().filter(|one| fits(one)).map(|one| one.instance.clone()).collect();
+    if instances.is_empty() {
+        return Err((NoInstance::Empty, "Consul has no instance of a service with this name".to_owned()));
+    }
+    if selected.is_empty() {
+        return Err((NoInstance::Empty, "the service has instances, but none has all `tags`".to_owned()));
+    }
+    Ok(selected)
 }
 
 #[cfg(test)]
@@ -157,7 +165,8 @@ mod tests {
         ]);
         let (index, entries) = read(&response(200, ("a", "b"), &body.to_string())).unwrap();
         let instances = resolve(entries, &Resolver::default()).await.unwrap();
-        let selected = select(&instances, &["v2".to_owned(), "eu".to_owned()]);
+        let selected = select(&instances, &["v2".to_owned(), "eu".to_owned()]).unwrap();
+        assert!(select(&instances, &["v3".to_owned()]).unwrap_err().1.contains("`tags`"));
         let texts: Vec<_> = selected
             .iter()
             .map(|one| format!("{} {:?} {}", one.address, one.readiness, one.weight))

@@ -9,6 +9,7 @@ use std::{
 use model::registry::{Instance, Readiness, ServiceQuery};
 use serde::Deserialize;
 use serde_json::Value;
+use upstream::sources::{NoInstance, ServiceAnswer};
 
 /// The label that names the Service of a slice.
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
@@ -73,16 +74,6 @@ impl Endpoint {
     }
 }
 
-/// What the slices of a Service say about a query.
-#[derive(Debug, PartialEq)]
-pub(super) enum Answer {
-    Instances(Vec<Instance>),
-    /// The Service has endpoints, but the query selects none of these ports.
-    WrongPort(Vec<String>),
-    /// No instance was found, but a slice or an address can't be read. That is no empty answer.
-    Unreadable,
-}
-
 /// Services and slices are both named `NAMESPACE/NAME`.
 #[derive(Default)]
 pub(super) struct Table {
@@ -134,8 +125,11 @@ impl Table {
         Some(service)
     }
 
-    pub(super) fn answer(&self, query: &ServiceQuery) -> Answer {
-        let Some(all) = self.services.get(&query.service) else { return Answer::Instances(Vec::new()) };
+    pub(super) fn answer(&self, query: &ServiceQuery) -> ServiceAnswer {
+        let Some(all) = self.services.get(&query.service) else {
+            let why = "no EndpointSlice belongs to this Service; check its namespace and name";
+            return Err((NoInstance::Empty, why.to_owned()));
+        };
         let slices: Vec<&Slice> =
             all.values().flatten().filter(|slice| !slice.endpoints().is_empty()).collect();
         let names: BTreeSet<&str> =
@@ -149,10 +143,18 @@ impl Table {
             }
         }
         if found.iter().all(Option::is_none) && (!found.is_empty() || all.values().any(Option::is_none)) {
-            return Answer::Unreadable;
+            return Err((NoInstance::Failure, "an EndpointSlice of this Service can't be read".to_owned()));
         }
-        if found.is_empty() && !slices.is_empty() {
-            return Answer::WrongPort(names.into_iter().map(str::to_owned).collect());
+        if slices.is_empty() {
+            return Err((NoInstance::Empty, "the Service has no endpoints".to_owned()));
+        }
+        if found.is_empty() {
+            let why = match Vec::from_iter(names).as_slice() {
+                [] => "the Service's endpoints have no TCP port".to_owned(),
+                [""] => "the Service's only port has no name, so leave `port` out".to_owned(),
+                names => format!("`port` must name one of the Service's ports: {}", names.join(", ")),
+            };
+            return Err((NoInstance::WrongPort, why));
         }
         let mut instances: Vec<Instance> = found.into_iter().flatten().collect();
         if instances.iter().any(|instance| instance.address.is_ipv4()) {
@@ -161,7 +163,7 @@ impl Table {
         // An address can be in two slices while it moves. The best state sorts first.
         instances.sort_unstable();
         instances.dedup_by_key(|instance| instance.address);
-        Answer::Instances(instances)
+        Ok(instances)
     }
 }
 
@@ -183,13 +185,13 @@ mod tests {
         slice(name, json!([{"name": "http", "port": port}]), json!([{"addresses": [address]}]))
     }
 
-    fn answer(table: &Table, port: Option<&str>) -> Answer {
+    fn answer(table: &Table, port: Option<&str>) -> ServiceAnswer {
         let (registry, service) = (Name::new("prod").unwrap(), "shop/orders".to_owned());
         table.answer(&ServiceQuery { registry, service, port: port.map(str::to_owned), tags: Vec::new() })
     }
 
     fn instances(table: &Table, port: Option<&str>) -> Vec<String> {
-        let Answer::Instances(instances) = answer(table, port) else { panic!("no instances") };
+        let instances = answer(table, port).unwrap();
         instances.iter().map(|one| format!("{} {:?}", one.address, one.readiness)).collect()
     }
 
@@ -230,15 +232,18 @@ mod tests {
         let table = Table::new(&[slice("a", ports, json!([{"addresses": ["10.0.0.1"]}]))]);
         assert_eq!(instances(&table, Some("admin")), ["10.0.0.1:81 Ready"]);
         for port in [None, Some("grpc")] {
-            assert_eq!(answer(&table, port), Answer::WrongPort(vec!["admin".to_owned(), "http".to_owned()]));
+            let (cause, why) = answer(&table, port).unwrap_err();
+            assert!(cause == NoInstance::WrongPort && why.ends_with(": admin, http"), "{why}");
         }
+        let scaled_to_zero = Table::new(&[slice("a", json!([]), json!([]))]);
+        assert_eq!(answer(&scaled_to_zero, Some("grpc")).unwrap_err().0, NoInstance::Empty);
     }
 
     #[test]
     fn a_malformed_slice_is_no_empty_answer_and_blocks_no_other() {
         for malformed in [slice("a", json!(7), json!([])), http("a", 80, "nonsense")] {
             let mut table = Table::new(&[malformed, json!(null)]);
-            assert_eq!(answer(&table, None), Answer::Unreadable);
+            assert_eq!(answer(&table, None).unwrap_err().0, NoInstance::Failure);
             table.put(&http("b", 80, "10.0.0.2"));
             assert_eq!(instances(&table, None), ["10.0.0.2:80 Ready"]);
         }
@@ -250,6 +255,6 @@ mod tests {
         let mut table = Table::new(std::slice::from_ref(&moved));
         moved["metadata"]["labels"][SERVICE_LABEL] = json!("billing");
         assert_eq!(table.put(&moved), ["shop/orders", "shop/billing"]);
-        assert!(instances(&table, None).is_empty());
+        assert_eq!(answer(&table, None).unwrap_err().0, NoInstance::Empty);
     }
 }

@@ -272,7 +272,7 @@ fn source(incident @ Incident { details, slow_upstream, .. }: &Incident) -> Stri
             format!(": targets of upstream {upstream} don't respond in time")
         }
         (_, Some(upstream), Some(reason)) if reason == Reason::NoTarget.as_str() => {
-            format!(": upstream {upstream} has no available target, for example after a drain")
+            format!(": upstream {upstream} has no available target")
         }
         (_, Some(upstream), Some(reason)) if reason == Reason::Overflow.as_str() => {
             format!(": upstream {upstream} has reached its `limits`")
