@@ -163,6 +163,9 @@ pub struct Instance {
     pub zone: Option<String>,
     /// The weight among the instances of the service: 1, unless the registry has weights.
     pub weight: u16,
+    /// The DNS name from which `address` comes, if the instance is registered by name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
 }
 
 /// Whether an instance can take requests. The best state comes first.

@@ -48,12 +48,22 @@ impl Drop for Service {
 impl Service {
     fn publish(&self, context: &Context) {
         let Some(answer) = &self.answer else { return };
+        let mut failure = None;
         for (query, _) in &self.queries {
             let selected = match answer {
-                Ok(instances) => health::select(instances, &query.tags),
+                Ok(instances) => {
+                    health::select(instances, &query.tags, &context.sources.host_addresses(query))
+                }
                 Err(reason) => Err((NoInstance::Failure, reason.clone())),
             };
+            if let Err((NoInstance::Failure, reason)) = &selected {
+                failure = Some(reason.clone());
+            }
             context.sources.publish(query, selected);
+        }
+        match failure {
+            Some(reason) => self.reporter.fail(reason),
+            None => self.reporter.recover(),
         }
     }
 }
@@ -93,10 +103,6 @@ pub(crate) async fn follow(context: Context, agent: Arc<Agent>, token: Option<St
 
 fn record(context: &Context, services: &mut HashMap<String, Service>, name: String, answer: Answer) {
     let Some(service) = services.get_mut(&name) else { return };
-    match &answer {
-        Ok(_) => service.reporter.recover(),
-        Err(reason) => service.reporter.fail(reason.clone()),
-    }
     service.answer = Some(answer);
     service.publish(context);
 }

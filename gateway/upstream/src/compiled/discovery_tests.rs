@@ -34,7 +34,7 @@ fn service() -> ServiceQuery {
 }
 
 fn instance(host: u8, readiness: Readiness) -> Instance {
-    Instance { address: ([10, 0, 0, host], 80).into(), readiness, zone: None, weight: 1 }
+    Instance { address: ([10, 0, 0, host], 80).into(), readiness, zone: None, weight: 1, host: None }
 }
 
 impl Fixture {
@@ -182,6 +182,17 @@ fn the_downtime_of_a_node_counts_towards_the_hold_until_the_registry_lists_insta
         }
         assert_eq!(after.publish(&[]), expected);
     }
+}
+
+#[test]
+fn the_addresses_of_host_names_are_stored() {
+    let (before, after) = (Fixture::with_hold("2m"), Fixture::with_hold("2m"));
+    let named = Instance { host: Some("a.test".to_owned()), ..instance(2, Ready) };
+    before.context.sources.publish(&service(), Ok(vec![instance(1, Ready), named.clone()]));
+    let stored = json!(before.context.sources.take_unstored());
+    after.context.sources.adopt(&serde_json::from_value::<SourceAnswers>(stored).unwrap());
+    let found = Vec::from_iter(after.context.sources.host_addresses(&service()));
+    assert_eq!(found, [("a.test".to_owned(), named.address.ip())]);
 }
 
 #[test]

@@ -150,7 +150,13 @@ impl Collector<'_> {
     fn add_leases(&mut self, target: &Target) {
         let Some(leases) = self.context.leases.get(self.upstream).cloned() else { return };
         for (address, lease) in leases.iter().filter(|(address, _)| target.admits(address.ip())) {
-            let instance = Instance { address: *address, readiness: Readiness::Ready, zone: None, weight: 1 };
+            let instance = Instance {
+                address: *address,
+                readiness: Readiness::Ready,
+                zone: None,
+                weight: 1,
+                host: None,
+            };
             self.add_instance(target, &instance, lease.is_held);
         }
     }

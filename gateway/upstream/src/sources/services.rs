@@ -2,6 +2,8 @@
 //! each upstream decides how long it holds them.
 
 use std::{
+    collections::HashMap,
+    net::IpAddr,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -94,6 +96,13 @@ impl Sources {
     /// [`Self::services`] without a notification.
     pub fn new_services(&self) -> watch::Receiver<()> {
         self.service_added.subscribe()
+    }
+
+    /// Returns the last known address of each host name among the instances of a service.
+    pub fn host_addresses(&self, service: &ServiceQuery) -> HashMap<String, IpAddr> {
+        let answer = self.find(&Source::Service(service.clone())).map(|entry| entry.resolution().0);
+        let Some(Resolution::Listed(listing)) = answer else { return HashMap::new() };
+        listing.instances.iter().filter_map(|one| Some((one.host.clone()?, one.address.ip()))).collect()
     }
 
     /// Stores an answer of a registry. It is ignored if no upstream uses the service.

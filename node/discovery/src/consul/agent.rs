@@ -19,6 +19,8 @@ use super::health::{self, TaggedInstance};
 const CONNECTIONS_MAX: usize = 96;
 /// The time after which the agent must end a blocking query.
 const WAIT: Duration = Duration::from_secs(30);
+/// The same while the lookup of a host fails. Each answer repeats the lookups.
+const WAIT_FOR_DNS: Duration = Duration::from_secs(5);
 /// The same while services take turns on the connections.
 const WAIT_IN_TURNS: Duration = Duration::from_secs(1);
 /// How much longer than its `wait` a query may take.
@@ -67,6 +69,7 @@ impl Agent {
             access: access.clone(),
             service,
             index: 0,
+            wait: WAIT,
             not_before: Instant::now(),
         }
     }
@@ -85,6 +88,7 @@ pub(super) struct Subscription {
     pub(super) service: String,
     /// The index of the last answer. With 0, the next query does not block.
     index: u64,
+    wait: Duration,
     not_before: Instant,
 }
 
@@ -104,6 +108,7 @@ impl Subscription {
             return Err(health::HIDDEN.to_owned());
         }
         let instances = health::resolve(entries, &self.agent.resolver).await?;
+        self.wait = if instances.iter().all(|one| one.is_resolved) { WAIT } else { WAIT_FOR_DNS };
         self.index = if index < previous { 0 } else { index };
         Ok(instances)
     }
@@ -116,7 +121,7 @@ impl Subscription {
             let _permit = agent.connections.acquire().await;
             self.not_before = Instant::now() + QUERY_INTERVAL;
             let takes_turns = *agent.services.borrow() > CONNECTIONS_MAX;
-            let wait = if takes_turns { WAIT_IN_TURNS } else { WAIT };
+            let wait = if takes_turns { WAIT_IN_TURNS } else { self.wait };
             let options = RequestOptions {
                 ca: self.access.ca.as_deref(),
                 timeout: if index == 0 { GRACE } else { wait + GRACE },

@@ -1,6 +1,9 @@
 //! Reads the responses of `GET /v1/health/service/NAME`.
 
-use std::net::{IpAddr, SocketAddr};
+use std::{
+    collections::HashMap,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+};
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
@@ -58,6 +61,8 @@ struct Check {
 #[derive(Debug)]
 pub(super) struct TaggedInstance {
     instance: Instance,
+    /// False if the lookup of the instance's host has failed. Its IP address has no meaning then.
+    pub(super) is_resolved: bool,
     tags: Vec<String>,
 }
 
@@ -77,7 +82,7 @@ pub(super) fn read(response: &Response<Bytes>) -> Result<(u64, Vec<Entry>), Stri
     Ok((index, entries))
 }
 
-/// Returns the instances of the entries, without those that have no usable address.
+/// Returns the instances of the entries, without those that have no port.
 ///
 /// # Errors
 /// Fails if there are entries, but none is usable. That is no empty answer.
@@ -103,31 +108,51 @@ impl Entry {
         let host = if service.address.is_empty() { node.address } else { service.address };
         let port = u16::try_from(service.port).ok().filter(|port| *port > 0);
         let port = port.ok_or_else(|| format!("the instance at {host} has no port"))?;
-        let address = match host.parse::<IpAddr>() {
-            Ok(ip) => SocketAddr::new(ip, port),
+        let (ip, host) = match host.parse::<IpAddr>() {
+            Ok(ip) => (Some(ip), None),
             Err(_) => {
-                let found = Box::pin(resolver.resolve(&format!("{host}:{port}"))).await;
+                let found = Box::pin(resolver.lookup_ips(&host)).await;
                 // The lowest address, because name servers rotate their answers.
-                let lowest = found.ok().and_then(|addresses| addresses.into_iter().min());
-                lowest.ok_or_else(|| format!("the DNS has no address for the instance at {host}"))?
+                (found.ok().and_then(|(ips, _)| ips.into_iter().min()), Some(host))
             }
         };
+        let address = SocketAddr::new(ip.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)), port);
         let has_status = |status: &str| checks.iter().flatten().any(|check| check.status == status);
         let readiness = if has_status("critical") { Readiness::NotReady } else { Readiness::Ready };
         let weight =
             service.weights.map_or(1, |both| if has_status("warning") { both.warning } else { both.passing });
         let instance =
-            Instance { address, readiness, zone: None, weight: weight.try_into().unwrap_or(u16::MAX) };
-        Ok(TaggedInstance { instance, tags: service.tags.unwrap_or_default() })
+            Instance { address, readiness, zone: None, weight: weight.try_into().unwrap_or(u16::MAX), host };
+        Ok(TaggedInstance { instance, is_resolved: ip.is_some(), tags: service.tags.unwrap_or_default() })
     }
 }
 
 /// Returns the instances that have all `tags`. As in Consul's own filter, case does not matter.
-pub(super) fn select(instances: &[TaggedInstance], tags: &[String]) -> ServiceAnswer {
+/// A host whose lookup has failed keeps its address in `known`, or else is left out.
+pub(super) fn select(
+    instances: &[TaggedInstance],
+    tags: &[String],
+    known: &HashMap<String, IpAddr>,
+) -> ServiceAnswer {
     let fits = |one: &TaggedInstance| {
         tags.iter().all(|tag| one.tags.iter().any(|own| own.eq_ignore_ascii_case(tag)))
     };
-    let selected: Vec<_> = instances.iter().filter(|one| fits(one)).map(|one| one.instance.clone()).collect();
+    let (mut selected, mut lost) = (Vec::new(), Vec::new());
+    for TaggedInstance { instance, is_resolved, .. } in instances.iter().filter(|one| fits(one)) {
+        let host = instance.host.as_deref().unwrap_or_default();
+        match is_resolved.then_some(instance.address.ip()).or_else(|| known.get(host).copied()) {
+            Some(ip) => {
+                selected.push(Instance { address: (ip, instance.address.port()).into(), ..instance.clone() })
+            }
+            None => lost.push((instance.readiness, host)),
+        }
+    }
+    // The DNS must not take the last ready instance from a service, nor make it look empty.
+    if let Some((readiness, host)) = lost.into_iter().min()
+        && selected.iter().all(|one| one.readiness > readiness)
+    {
+        return Err((NoInstance::Failure, format!("the DNS has no address for the instance at {host}")));
+    }
     if instances.is_empty() {
         return Err((NoInstance::Empty, "Consul has no instance of a service with this name".to_owned()));
     }
@@ -165,14 +190,31 @@ mod tests {
         ]);
         let (index, entries) = read(&response(200, ("a", "b"), &body.to_string())).unwrap();
         let instances = resolve(entries, &Resolver::default()).await.unwrap();
-        let selected = select(&instances, &["v2".to_owned(), "eu".to_owned()]).unwrap();
-        assert!(select(&instances, &["v3".to_owned()]).unwrap_err().1.contains("`tags`"));
+        let selected = select(&instances, &["v2".to_owned(), "eu".to_owned()], &HashMap::new()).unwrap();
+        assert!(select(&instances, &["v3".to_owned()], &HashMap::new()).unwrap_err().1.contains("`tags`"));
         let texts: Vec<_> = selected
             .iter()
             .map(|one| format!("{} {:?} {}", one.address, one.readiness, one.weight))
             .collect();
         assert_eq!(index, 7);
         assert_eq!(texts, ["10.0.0.9:80 Ready 10", "10.0.0.2:80 Ready 2", "[fd00::3]:80 NotReady 10"]);
+    }
+
+    #[tokio::test]
+    async fn a_failed_lookup_keeps_the_last_address_and_never_removes_the_last_ready_instance() {
+        // An empty label makes the lookup fail without a name server.
+        let host = "a..test";
+        let entry = |address: &str, status: &str| json!({"Node": {"Address": address}, "Service": {"Port": 80}, "Checks": [{"Status": status}]});
+        let known = HashMap::from([(host.to_owned(), IpAddr::from([10, 0, 0, 1]))]);
+        for (other, without_address) in [("passing", Ok(1)), ("critical", Err(NoInstance::Failure))] {
+            let entries = serde_json::from_value(json!([entry(host, "passing"), entry("10.0.0.2", other)]));
+            let instances = resolve(entries.unwrap(), &Resolver::default()).await.unwrap();
+            let kept = select(&instances, &[], &known).unwrap();
+            assert_eq!(kept[0].address.to_string(), "10.0.0.1:80");
+            assert_eq!((kept[0].host.as_deref(), kept.len()), (Some(host), 2));
+            let answer = select(&instances, &[], &HashMap::new());
+            assert_eq!(answer.map(|all| all.len()).map_err(|(cause, _)| cause), without_address);
+        }
     }
 
     #[test]

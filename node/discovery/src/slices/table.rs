@@ -70,7 +70,7 @@ impl Endpoint {
             Some(_) => Readiness::NotReady,
         };
         let zone = self.zone.clone().filter(|zone| !zone.is_empty());
-        Some(Instance { address: SocketAddr::new(ip, port), readiness, zone, weight: 1 })
+        Some(Instance { address: SocketAddr::new(ip, port), readiness, zone, weight: 1, host: None })
     }
 }
 
