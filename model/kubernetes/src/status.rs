@@ -7,6 +7,8 @@ use crate::objects::Version;
 const MESSAGE_CHARS_MAX: usize = 2_000;
 /// The types of conditions that the controller writes. It keeps all others.
 const OWN_TYPES: [&str; 5] = ["Accepted", "Programmed", "ResolvedRefs", "Conflicted", "PartiallyInvalid"];
+const PENDING_MESSAGE: &str = "not all nodes serve this generation yet. Possible reasons: a freeze, an \
+    unconfirmed change, a late node, or a refused change. See gwctl cluster status and gwctl doctor";
 
 /// Why a condition reports a failure.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,9 +87,13 @@ impl Status {
     /// Returns the new `status` for an object whose `status` is `current`, or `None` if it is equal.
     /// Keeps the entries of other controllers, and the `lastTransitionTime` of unchanged conditions.
     ///
-    /// `is_served` says that all members serve the config of this translation. Until then,
-    /// `Programmed` is only true if it already was for this generation. `now` is a time as in RFC 3339.
+    /// `is_served` says that all members serve the config of this translation. Until then, a
+    /// generation keeps the status that it has, and a new generation gets `Programmed: False`.
+    /// `now` is a time as in RFC 3339.
     pub fn merge(&self, current: &Value, is_served: bool, now: &str) -> Option<Value> {
+        if !is_served && self.has_observed_generation(current) {
+            return None;
+        }
         let stamp = Stamp { generation: self.version.generation, is_served, now };
         let mut merged = if current.is_object() { current.clone() } else { json!({}) };
         if let Some((list, controller)) = &self.shared {
@@ -110,6 +116,17 @@ impl Status {
             }
         }
         (merged != *current).then_some(merged)
+    }
+
+    /// True if the controller has written `current` for this generation.
+    fn has_observed_generation(&self, current: &Value) -> bool {
+        let is_observed = |owner: &Value| {
+            let accepted = items(&owner["conditions"]).iter().find(|old| old["type"] == "Accepted");
+            accepted.is_some_and(|old| old["observedGeneration"] == self.version.generation)
+        };
+        let Some((list, controller)) = &self.shared else { return is_observed(current) };
+        let entries = items(&current[list.field]);
+        entries.iter().any(|entry| entry["controllerName"] == controller.as_str() && is_observed(entry))
     }
 
     /// Entries keep their positions, so that two controllers don't reorder the list forever.
@@ -157,11 +174,9 @@ impl Stamp<'_> {
     }
 
     fn complete(&self, wanted: &Value, old: &Value) -> Value {
-        let was_true = old["status"] == "True" && old["observedGeneration"] == self.generation;
         let mut new = wanted.clone();
-        if new["type"] == "Programmed" && new["status"] == "True" && !self.is_served && !was_true {
-            new = Fault::new("Pending", "not all nodes serve this generation yet")
-                .condition("Programmed", false);
+        if new["type"] == "Programmed" && new["status"] == "True" && !self.is_served {
+            new = Fault::new("Pending", PENDING_MESSAGE).condition("Programmed", false);
         }
         let since = old["lastTransitionTime"].as_str().filter(|_| old["status"] == new["status"]);
         new["lastTransitionTime"] = since.unwrap_or(self.now).into();

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::cluster::{CONTROLLER, Cluster, NOW, class, condition, gateway, key, orders, route};
+use crate::cluster::{CONTROLLER, Cluster, NOW, class, condition, gateway, key, orders, route, service};
 
 const LATER: &str = "2026-01-02T00:00:00Z";
 
@@ -12,7 +12,7 @@ fn an_equal_status_is_not_written_again() {
     cluster.apply(std::slice::from_ref(&route));
     for object in [class(), gateway("shop/main", json!([])), route] {
         let status = &cluster.translation.statuses[&key(&object)];
-        assert_eq!(status.merge(&cluster.status(&object), false, LATER), None);
+        assert_eq!(status.merge(&cluster.status(&object), true, LATER), None);
     }
 }
 
@@ -28,6 +28,31 @@ fn a_new_generation_is_programmed_only_when_it_is_served() {
     let accepted = &second["parents"][0]["conditions"][0];
     assert_eq!(accepted["observedGeneration"], 2);
     assert_eq!(accepted["lastTransitionTime"], NOW);
+}
+
+#[test]
+fn a_generation_keeps_its_status_until_the_new_translation_is_served() {
+    let (mut cluster, main) = (Cluster::new(), gateway("shop/main", json!([])));
+    let late = route("shop/a", json!([{"backendRefs": [{"name": "late", "port": orders()["port"]}]}]));
+    cluster.apply(std::slice::from_ref(&late));
+    let before = [&late, &main].map(|object| (key(object), cluster.status(object)));
+    // The first route gets its backend, and the Gateway gets a second route.
+    cluster.apply(&[service("shop/late"), route("shop/b", json!([{"backendRefs": [orders()]}]))]);
+    for (key, current) in before {
+        let status = &cluster.translation.statuses[&key];
+        assert_eq!(status.merge(&current, false, LATER), None, "{key}");
+        assert!(status.merge(&current, true, LATER).is_some(), "{key}");
+    }
+}
+
+#[test]
+fn the_entry_of_another_controller_does_not_delay_the_first_status() {
+    let (mut cluster, route) = (Cluster::new(), route("shop/a", json!([{"backendRefs": [orders()]}])));
+    cluster.apply(std::slice::from_ref(&route));
+    let mut foreign = cluster.status(&route);
+    foreign["parents"][0]["controllerName"] = json!("example.com/other");
+    let merged = cluster.translation.statuses[&key(&route)].merge(&foreign, false, LATER).unwrap();
+    assert_eq!(condition(&merged["parents"][1], "Programmed"), "False Pending");
 }
 
 #[test]
