@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// The config and the statuses for all objects of a cluster.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub struct Translation {
     /// True if a GatewayClass names the controller.
     pub has_class: bool,
@@ -40,7 +40,7 @@ pub struct Translator {
     settings: GatewayApi,
     /// The input of the last translation.
     objects: Objects,
-    last: Translation,
+    last: Arc<Translation>,
     gateways: Step<Gateways>,
     routes: BTreeMap<ObjectKey, Step<TranslatedRoute>>,
     tls_policies: BTreeMap<ObjectKey, Step<(Version, Vec<Value>)>>,
@@ -104,7 +104,7 @@ impl Translator {
             registry,
             settings: spec.gateway_api.clone().unwrap_or_default(),
             objects: Objects::default(),
-            last: Translation::default(),
+            last: Arc::default(),
             gateways: Step::default(),
             routes: BTreeMap::new(),
             tls_policies: BTreeMap::new(),
@@ -112,9 +112,9 @@ impl Translator {
     }
 
     /// Translates all objects. Only config objects that have changed are checked.
-    pub fn translate(&mut self, objects: &Objects, checker: &dyn Checker) -> Translation {
+    pub fn translate(&mut self, objects: &Objects, checker: &dyn Checker) -> Arc<Translation> {
         if self.run_steps(objects, checker) {
-            self.last = self.collect();
+            self.last = Arc::new(self.collect());
         }
         self.objects = objects.clone();
         self.last.clone()

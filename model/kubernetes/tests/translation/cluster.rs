@@ -1,6 +1,9 @@
 //! A Kubernetes cluster in memory, and builders for its objects.
 
-use std::{cell::Cell, sync::LazyLock};
+use std::{
+    cell::Cell,
+    sync::{Arc, LazyLock},
+};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use kubernetes::{Checker, ObjectKey, Objects, ResourceKind, Translation, Translator};
@@ -77,7 +80,7 @@ impl Checker for Phalanx {
 pub(crate) struct Cluster {
     pub(crate) phalanx: Phalanx,
     pub(crate) objects: Objects,
-    pub(crate) translation: Translation,
+    pub(crate) translation: Arc<Translation>,
     translator: Translator,
 }
 
@@ -87,7 +90,7 @@ impl Cluster {
         let phalanx = Phalanx::new();
         let translator = phalanx.translator();
         let mut cluster =
-            Self { phalanx, objects: Objects::default(), translation: Translation::default(), translator };
+            Self { phalanx, objects: Objects::default(), translation: Arc::default(), translator };
         cluster.apply(&[class(), gateway("shop/main", json!([http("")])), service("shop/orders")]);
         cluster
     }

@@ -91,6 +91,8 @@ impl<'a> Reconciler<'a> {
                 self.translator = Translator::new(self.name.clone(), self.registry);
             }
             self.config = config;
+            // The watcher runs in this task and writes to the store, so the borrow must end before
+            // the next `await`.
             let translated = self.translate(&store.borrow_and_update());
             let (revision, backoff) = match translated {
                 Some((version, translation)) => self.propose(version, translation, &proposed).await,
@@ -125,7 +127,7 @@ impl<'a> Reconciler<'a> {
 
     /// Returns the version of the store with its translation, or `None` if the config must stay as
     /// it is.
-    fn translate(&mut self, store: &Store) -> Option<(u64, Translation)> {
+    fn translate(&mut self, store: &Store) -> Option<(u64, Arc<Translation>)> {
         if !store.is_complete {
             return None;
         }
@@ -147,7 +149,7 @@ impl<'a> Reconciler<'a> {
     async fn propose(
         &mut self,
         version: u64,
-        translation: Translation,
+        translation: Arc<Translation>,
         proposed: &watch::Sender<Statuses>,
     ) -> (Revision, Option<Duration>) {
         let result = self.proposer.propose(&self.config, &translation.objects).await;
@@ -165,7 +167,7 @@ impl<'a> Reconciler<'a> {
             proposed.send_replace(Statuses {
                 version,
                 refused: self.proposer.refused_sources(&translation.objects),
-                by_object: Arc::new(translation.statuses),
+                translation,
                 revision: result.ok(),
                 is_served: false,
             });

@@ -8,7 +8,7 @@ use std::{
 
 use base::{backoff::Backoff, clock};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
-use kubernetes::{ObjectKey, Status};
+use kubernetes::{ObjectKey, Status, Translation};
 use model::Revision;
 use serde_json::{Value, json};
 use tokio::{
@@ -28,7 +28,7 @@ const BACKOFF: Backoff = Backoff { base: Duration::from_millis(500), max: Durati
 /// The statuses of one translation.
 #[derive(Clone, Default)]
 pub(super) struct Statuses {
-    pub(super) by_object: Arc<BTreeMap<ObjectKey, Arc<Status>>>,
+    pub(super) translation: Arc<Translation>,
     /// The version of the store that was translated.
     pub(super) version: u64,
     /// The revision that has the translation, or `None` while the cluster accepts no change.
@@ -176,7 +176,7 @@ impl Writer {
 
     fn find_pending(&mut self) {
         let wanted = self.wanted.borrow();
-        for (key, status) in wanted.by_object.iter() {
+        for (key, status) in &wanted.translation.statuses {
             if self
                 .observed
                 .get(key)
@@ -191,7 +191,7 @@ impl Writer {
     fn start_write(&mut self, key: &ObjectKey) -> Option<()> {
         let wanted = self.wanted.borrow();
         let observed = self.observed.get_mut(key).filter(|observed| observed.changed_in <= wanted.version)?;
-        let status = wanted.by_object.get(key)?;
+        let status = wanted.translation.statuses.get(key)?;
         let is_served = wanted.is_served && !wanted.refused.contains(&key.to_string());
         observed.compared = Some((status.clone(), is_served));
         let now = jiff::Timestamp::from_second(clock::unix_s().try_into().ok()?).ok()?;

@@ -216,8 +216,7 @@ async fn a_status_is_written_until_it_succeeds_and_never_again() {
     let mut store = Store::default();
     classes.apply(Event::Listed(vec![class("1")]), &mut store, &mut writer);
     let translation = Translator::new(prod, &registry()).translate(&store.objects, &FakeCluster::new(&[]));
-    let statuses =
-        Statuses { by_object: Arc::new(translation.statuses), is_served: true, ..Statuses::default() };
+    let statuses = Statuses { translation, is_served: true, ..Statuses::default() };
 
     // This translation is older than the object.
     wanted.send_replace(statuses.clone());
