@@ -72,7 +72,7 @@ pub(crate) fn status_reference(reference: &Reference) -> Value {
     value
 }
 
-/// Where a route takes requests.
+/// The hosts and listeners for which a route serves requests.
 pub(crate) struct Placement {
     /// Empty for all hosts.
     pub(crate) hosts: Vec<String>,

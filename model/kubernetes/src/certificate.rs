@@ -16,10 +16,11 @@ use crate::{
     status::Fault,
 };
 
-/// A Secret with more hosts becomes several certificates, so that none exceeds the size of an object.
+/// A Secret with more hosts becomes several certificates, so that none exceeds the size of an
+/// object.
 const HOSTS_MAX: usize = 100;
-/// The host of a default certificate that owns no other. Without `hosts`, a certificate would get all
-/// of its names, also those of other listeners.
+/// The host of a default certificate that owns no other. Without `hosts`, a certificate would get
+/// all of its names, also those of other listeners.
 const NO_HOST: &str = "default.invalid";
 const INVALID: &str = "InvalidCertificateRef";
 

@@ -1,5 +1,5 @@
-//! All inputs of a step of the translation. The context records what a step reads and checks, so that
-//! the step only runs again after one of its inputs has changed.
+//! All inputs of a step of the translation. The context records what a step reads and checks, so
+//! that the step only runs again after one of its inputs has changed.
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
@@ -14,13 +14,13 @@ use crate::{
     status::Fault,
 };
 
-/// What the translation needs to know of Phalanx.
+/// Looks up objects from gwctl, and checks generated objects.
 pub trait Checker {
     /// True if an object from gwctl exists.
     fn exists(&self, kind: Kind, name: &Name) -> bool;
 
-    /// Checks these [`Op::Put`]s alone, as `apply` would: a route with its upstreams and policies, an
-    /// upstream, or a certificate.
+    /// Checks these [`Op::Put`]s alone, as `apply` would: a route with its upstreams and policies,
+    /// an upstream, or a certificate.
     fn check(&self, ops: &[Op]) -> Result<(), Vec<Violation>>;
 }
 
@@ -29,7 +29,8 @@ pub trait Checker {
 pub struct Generated {
     /// The canonical document, for [`Op::Put`].
     pub doc: Arc<[u8]>,
-    /// The route or Secret from which it comes. For a shared upstream, the first route that uses it.
+    /// The route or Secret from which it comes. For a shared upstream, the first route that uses
+    /// it.
     pub source: Arc<ObjectKey>,
 }
 

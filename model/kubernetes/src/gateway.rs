@@ -22,8 +22,8 @@ use crate::{
 const ADDRESSES_MAX: usize = 16;
 /// The features whose conformance tests apply, in the order that the status requires.
 ///
-/// Redirects with the statuses 303, 307 and 308 work. They are not listed, because their conformance
-/// tests redirect to the same URL, which Phalanx refuses.
+/// Redirects with the statuses 303, 307 and 308 work. They are not listed, because their
+/// conformance tests redirect to the same URL, which Phalanx refuses.
 const FEATURES: [&str; 26] = [
     "BackendTLSPolicy",
     "BackendTLSPolicySANValidation",
@@ -127,8 +127,8 @@ impl Gateways {
     fn settle_conflicts(&mut self) {
         let mut owners: HashMap<_, ObjectKey> = HashMap::new();
         for listener in &mut self.listeners {
-            let Some(place) = listener.owns else { continue };
-            let claim = (place, listener.spec.hostname.clone());
+            let Some(served_by) = listener.owns else { continue };
+            let claim = (served_by, listener.spec.hostname.clone());
             if let Some(owner) = owners.get(&claim) {
                 let message = format!("{owner} already has a listener with this port and hostname");
                 (listener.owns, listener.refusal) = (None, Some(Fault::new("HostnameConflict", message)));

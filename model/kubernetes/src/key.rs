@@ -5,7 +5,7 @@ use std::fmt;
 use serde_json::Value;
 
 /// The API group of the Gateway API.
-pub(crate) const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
+pub const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
 
 /// The kinds of Kubernetes objects that the translation reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -1,8 +1,20 @@
-//! Translates objects of the Kubernetes Gateway API to config objects and conditions. This crate has
-//! no async runtime, no clock and no IO.
+//! Translates objects of the Kubernetes Gateway API to config objects and conditions. This crate
+//! has no async runtime, no clock and no IO.
 //!
 //! The controller fills [`Objects`], and calls [`Translator::translate`]. `gwctl import` works with
 //! incomplete manifests, so it uses only [`rule`] and [`hostname`].
+//!
+//! | module | contents |
+//! |---|---|
+//! | `translator` | runs the steps whose inputs have changed, and collects their results |
+//! | `route`, `rule` | translates a route, and one of its rules |
+//! | `attachment` | attaches a route to listeners |
+//! | `backend`, `tls_policy` | resolves Services and objects from gwctl; BackendTLSPolicies |
+//! | `gateway`, `listener`, `certificate` | GatewayClasses and Gateways; listeners; their Secrets |
+//! | `context` | records the inputs of a step, and checks generated objects |
+//! | `status` | conditions, and their merge with the current status |
+//! | `objects`, `spec`, `key` | the stored Kubernetes objects, their fields and their keys |
+//! | `hostname`, `names` | wildcard hostnames; the names of generated objects |
 
 #![warn(clippy::too_many_lines)]
 
@@ -25,7 +37,7 @@ mod tls_policy;
 mod translator;
 
 pub use context::{Checker, Generated};
-pub use key::{ObjectKey, ResourceKind};
+pub use key::{GATEWAY_GROUP, ObjectKey, ResourceKind};
 pub use objects::Objects;
 pub use spec::Reference;
 pub use status::Status;

@@ -51,7 +51,7 @@ impl Listener {
             let kind = entry.kind.as_deref().unwrap_or_default();
             Fault::new("InvalidRouteKinds", format!("the kind {kind} is not supported on this listener"))
         });
-        let place = node_listener(spec, ports);
+        let served_by = node_listener(spec, ports);
         // Serving without the requested validation would let all clients in.
         let validates_clients = !gateway.tls["frontend"].is_null() || !spec.tls.frontend_validation.is_null();
         let unsupported = (spec.protocol == "HTTPS" && validates_clients).then(|| {
@@ -61,8 +61,8 @@ impl Listener {
             gateway: key.clone(),
             spec: spec.clone(),
             kinds: kinds.copied().collect(),
-            owns: place.as_ref().ok().copied(),
-            refusal: place.err().or(unsupported),
+            owns: served_by.as_ref().ok().copied(),
+            refusal: served_by.err().or(unsupported),
             kinds_fault,
             certificate_fault: None,
         }

@@ -3,7 +3,7 @@
 use model::{Name, controller::NAME_PREFIX};
 use siphasher::sip128::SipHasher13;
 
-/// How much of a long name stays. It is enough for the registry and the namespace.
+/// The maximum length of the part before the hash. It covers the registry and the namespace.
 const KEPT_BYTES_MAX: usize = 200;
 
 /// Returns `k8s.REGISTRY.NAMESPACE.REST`. If that is too long or no valid name, its end is replaced

@@ -23,7 +23,7 @@ pub struct Objects(OrdMap<ObjectKey, Arc<Object>>);
 pub(crate) struct Object {
     pub(crate) version: Version,
     pub(crate) created_s: u64,
-    /// Why the `spec` is unreadable. The body then only says whom the object concerns.
+    /// Why the `spec` is unreadable. The body then has only one field, such as `parentRefs`.
     pub(crate) error: Option<String>,
     pub(crate) body: Body,
 }

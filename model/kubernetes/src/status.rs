@@ -66,7 +66,8 @@ impl Status {
         Self { version: version.clone(), wanted, shared: None }
     }
 
-    /// Creates the status of a route or policy from references to Gateways, each with its conditions.
+    /// Creates the status of a route or policy from references to Gateways, each with its
+    /// conditions.
     pub(crate) fn shared(
         version: &Version,
         list: &'static SharedList,
@@ -84,8 +85,9 @@ impl Status {
         }
     }
 
-    /// Returns the new `status` for an object whose `status` is `current`, or `None` if it is equal.
-    /// Keeps the entries of other controllers, and the `lastTransitionTime` of unchanged conditions.
+    /// Returns the new `status` for an object whose `status` is `current`, or `None` if it is
+    /// equal. Keeps the entries of other controllers, and the `lastTransitionTime` of unchanged
+    /// conditions.
     ///
     /// `is_served` says that all members serve the config of this translation. Until then, a
     /// generation keeps the status that it has, and a new generation gets `Programmed: False`.

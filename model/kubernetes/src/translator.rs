@@ -1,4 +1,5 @@
-//! Runs the steps of the translation whose inputs have changed, and collects the results of all steps.
+//! Runs the steps of the translation whose inputs have changed, and collects the results of all
+//! steps.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,8 +34,8 @@ pub struct Translation {
     pub statuses: BTreeMap<ObjectKey, Arc<Status>>,
 }
 
-/// Translates the objects of one registry. It remembers results to save time, which never changes the
-/// outcome. Create a new one after the registry or the answers of the [`Checker`] have changed.
+/// Translates the objects of one registry. It remembers results to save time, which never changes
+/// the outcome. Create a new one after the registry or the answers of the [`Checker`] have changed.
 pub struct Translator {
     registry: Name,
     settings: GatewayApi,

@@ -31,11 +31,11 @@ use crate::{
 pub struct Clients {
     /// The newest config. It is also known without a quorum.
     pub config: watch::Receiver<Arc<Config>>,
-    /// Names the services to follow, and takes their instances.
+    /// Lists the services to follow, and receives their instances.
     pub sources: Arc<Sources>,
-    /// The way to the registries.
+    /// Connects to the registries.
     pub connector: Connector,
-    /// Takes the failures of the registries.
+    /// Receives the failures of the registries.
     pub failures: Failures,
 }
 

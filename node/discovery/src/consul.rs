@@ -31,7 +31,7 @@ type Answer = Result<Vec<TaggedInstance>, String>;
 type Answers = BoxStream<'static, (String, Answer)>;
 
 /// A service that upstreams use.
-struct Service {
+struct PolledService {
     queries: Vec<(ServiceQuery, bool)>,
     /// `None` before the first response.
     answer: Option<Answer>,
@@ -39,13 +39,13 @@ struct Service {
     polling: AbortHandle,
 }
 
-impl Drop for Service {
+impl Drop for PolledService {
     fn drop(&mut self) {
         self.polling.abort();
     }
 }
 
-impl Service {
+impl PolledService {
     fn publish(&self, context: &Context) {
         let Some(answer) = &self.answer else { return };
         let mut failure = None;
@@ -72,7 +72,7 @@ impl Service {
 pub(crate) async fn follow(context: Context, agent: Arc<Agent>, token: Option<String>) {
     let (datacenter, ca) = (context.registry.datacenter.clone(), context.registry.ca.clone());
     let access = Arc::new(Access { token, datacenter, ca });
-    let mut services = HashMap::<String, Service>::new();
+    let mut services = HashMap::<String, PolledService>::new();
     let mut answers = SelectAll::<Abortable<Answers>>::new();
     let (mut new_services, mut cleanup) = (context.sources.new_services(), Instant::now());
     loop {
@@ -91,7 +91,7 @@ pub(crate) async fn follow(context: Context, agent: Arc<Agent>, token: Option<St
                 let reporter = context.failures.reporter(&context.name, &format!("service {name}"));
                 let (polled, polling) = stream::abortable(poll(agent.subscribe(&access, name)));
                 answers.push(polled);
-                Service { queries: Vec::new(), answer: None, reporter, polling }
+                PolledService { queries: Vec::new(), answer: None, reporter, polling }
             });
             service.queries = queries;
             if service.queries.iter().any(|(_, is_answered)| !is_answered) {
@@ -101,7 +101,7 @@ pub(crate) async fn follow(context: Context, agent: Arc<Agent>, token: Option<St
     }
 }
 
-fn record(context: &Context, services: &mut HashMap<String, Service>, name: String, answer: Answer) {
+fn record(context: &Context, services: &mut HashMap<String, PolledService>, name: String, answer: Answer) {
     let Some(service) = services.get_mut(&name) else { return };
     service.answer = Some(answer);
     service.publish(context);

@@ -5,7 +5,7 @@
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `reconcile` | translates the objects, changes the config, and waits until the members serve it |
+//! | `reconcile` | translates the objects, changes the config, and waits for the members |
 //! | `changes` | compares a translation with the config, and proposes the difference |
 //! | `watcher` | keeps the objects of the API server |
 //! | `status` | writes the statuses |
@@ -93,8 +93,8 @@ impl Controllers {
         }
     }
 
-    /// Returns the name of the registry when its controller has ended. A translation can take seconds,
-    /// so it must not occupy a worker of the node.
+    /// Returns the name of the registry when its controller has ended. A translation can take
+    /// seconds, so it must not occupy a worker of the node.
     async fn control_on_own_thread(self, name: Name) -> Name {
         on_own_thread(self.control(name.clone())).await;
         name
@@ -130,8 +130,8 @@ impl Controllers {
     /// Runs the loops of a registry until the registry or its kubeconfig changes.
     async fn serve(&self, name: &Name, registry: &Registry, config: Arc<Config>, client: kube::Client) {
         let (store, stored) = watch::channel(Store::default());
-        let (proposed, unconfirmed) = watch::channel(Statuses::default());
-        let (confirmed, writable) = watch::channel(Statuses::default());
+        let (proposed, received) = watch::channel(Statuses::default());
+        let (marked, writable) = watch::channel(Statuses::default());
         let reporter = |part: &str| self.failures.reporter(name, part);
         let writer = Writer::new(status::sender(client.clone()), writable, reporter("status"));
         let watching = watcher::run(&client, registry, &self.failures, name, store, writer);
@@ -141,7 +141,7 @@ impl Controllers {
             biased;
             () = watching => {}
             () = reconciler.run(stored, proposed) => {}
-            () = reconcile::confirm(&*self.cluster, unconfirmed, confirmed) => {}
+            () = reconcile::mark_served(&*self.cluster, received, marked) => {}
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Asks Kubernetes and Consul for the targets of upstreams (ADR 0147). A module uses only the
+//! Queries Kubernetes and Consul for the targets of upstreams (ADR 0147). A module uses only the
 //! modules below it in this table.
 //!
 //! | module | contents |

@@ -33,7 +33,7 @@ fn a_new_generation_is_programmed_only_when_it_is_served() {
 #[test]
 fn a_generation_keeps_its_status_until_the_new_translation_is_served() {
     let (mut cluster, main) = (Cluster::new(), gateway("shop/main", json!([])));
-    let late = route("shop/a", json!([{"backendRefs": [{"name": "late", "port": orders()["port"]}]}]));
+    let late = route("shop/a", json!([{"backendRefs": [{"name": "late", "port": 8080}]}]));
     cluster.apply(std::slice::from_ref(&late));
     let before = [&late, &main].map(|object| (key(object), cluster.status(object)));
     // The first route gets its backend, and the Gateway gets a second route.

@@ -113,7 +113,8 @@ impl Watch {
                 }
                 Ok(watcher::Event::Apply(object)) => return Event::Put(self.convert(object)),
                 Ok(watcher::Event::Delete(object)) => return Event::Deleted(self.convert(object)),
-                // The server has compacted its history. That is routine, unless it happens each time.
+                // The server has compacted its history. That is routine, unless it happens each
+                // time.
                 Err(watcher::Error::WatchError(status)) if status.code == 410 && self.is_stable() => {
                     self.restart(Duration::ZERO);
                 }

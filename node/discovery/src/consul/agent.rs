@@ -19,9 +19,9 @@ use super::health::{self, TaggedInstance};
 const CONNECTIONS_MAX: usize = 96;
 /// The time after which the agent must end a blocking query.
 const WAIT: Duration = Duration::from_secs(30);
-/// The same while the lookup of a host fails. Each answer repeats the lookups.
+/// Replaces [`WAIT`] while the lookup of a host fails. Each answer repeats the lookups.
 const WAIT_FOR_DNS: Duration = Duration::from_secs(5);
-/// The same while services take turns on the connections.
+/// Replaces [`WAIT`] while services take turns on the connections.
 const WAIT_IN_TURNS: Duration = Duration::from_secs(1);
 /// How much longer than its `wait` a query may take.
 const GRACE: Duration = Duration::from_secs(10);
@@ -29,7 +29,7 @@ const GRACE: Duration = Duration::from_secs(10);
 const QUERY_INTERVAL: Duration = Duration::from_millis(120);
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 const HEALTH_PATH: &str = "/v1/health/service/";
-/// Answers 403 if the client may not read a service. [`HEALTH_PATH`] answers with an empty list then.
+/// Answers 403 if the client may not read a service, where [`HEALTH_PATH`] returns an empty list.
 const PERMISSION_PATH: &str = "/v1/agent/health/service/name/";
 
 /// The connections to one agent. The registries of several datacenters can share it.
@@ -74,7 +74,7 @@ impl Agent {
         }
     }
 
-    /// Returns when there are more services than connections.
+    /// Waits until there are more services than connections.
     async fn until_crowded(&self) {
         let mut services = self.services.subscribe();
         let _ = services.wait_for(|count| *count > CONNECTIONS_MAX).await;

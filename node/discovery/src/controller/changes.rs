@@ -11,11 +11,11 @@ use super::cluster::{Cluster, Rejection};
 const KINDS: [Kind; 5] = [Kind::Upstream, Kind::Policy, Kind::Certificate, Kind::Route, Kind::TcpRoute];
 /// A larger change is split. This is well below the maximum size of a message between nodes.
 const CHANGE_BYTES_MAX: usize = 16 << 20;
-/// The room in a message for the number of the objects that it does not name.
+/// The bytes that a message reserves for its ending, such as `and 12 more`.
 const MESSAGE_END_BYTES: usize = 32;
 
 /// The objects that the config should have.
-pub(super) type Wanted = BTreeMap<(Kind, Name), Generated>;
+pub(super) type WantedObjects = BTreeMap<(Kind, Name), Generated>;
 
 /// Returns the objects whose names begin with `prefix`.
 pub(super) fn objects_with_prefix(config: &Config, prefix: String) -> impl Iterator<Item = (Kind, Name)> {
@@ -62,8 +62,8 @@ enum Phase {
     DeleteDependency,
 }
 
-/// Operations that are never split: those for one upstream, policy or certificate, or for all routes
-/// of one object in Kubernetes, whose rules may have changed their numbers.
+/// Operations that are never split: those for one upstream, policy or certificate, or for all
+/// routes of one object in Kubernetes, whose rules may have changed their numbers.
 struct Step {
     phase: Phase,
     /// The object, such as `HTTPRoute shop/orders` or `upstream k8s.prod.shop.orders`.
@@ -74,7 +74,7 @@ struct Step {
 }
 
 /// Returns the steps from `config` to `wanted`, in their order.
-fn find_steps(config: &Config, registry: &Name, wanted: &Wanted) -> Vec<Step> {
+fn find_steps(config: &Config, registry: &Name, wanted: &WantedObjects) -> Vec<Step> {
     let mut changed = Vec::new();
     for ((kind, name), Generated { doc, source }) in wanted {
         if config.get(*kind, name).is_none_or(|stored| stored.doc != *doc) {
@@ -168,9 +168,13 @@ impl<'a> Proposer<'a> {
         Self { cluster, registry, refused: BTreeMap::new() }
     }
 
-    /// Changes the controller's objects from those in `config` to `wanted`, except for those that the
-    /// cluster refuses. Returns the revision that has them.
-    pub(super) async fn propose(&mut self, config: &Config, wanted: &Wanted) -> Result<Revision, Rejection> {
+    /// Changes the controller's objects from those in `config` to `wanted`, except for those that
+    /// the cluster refuses. Returns the revision that has them.
+    pub(super) async fn propose(
+        &mut self,
+        config: &Config,
+        wanted: &WantedObjects,
+    ) -> Result<Revision, Rejection> {
         // A step that was refused before goes alone, so that the others need only one proposal.
         let (suspects, others): (Vec<Step>, Vec<Step>) = find_steps(config, &self.registry, wanted)
             .into_iter()
@@ -205,7 +209,7 @@ impl<'a> Proposer<'a> {
     }
 
     /// Returns the objects in Kubernetes of which the last proposal has left out a part.
-    pub(super) fn refused_sources(&self, wanted: &Wanted) -> Vec<String> {
+    pub(super) fn refused_sources(&self, wanted: &WantedObjects) -> Vec<String> {
         if self.refused.is_empty() {
             return Vec::new();
         }

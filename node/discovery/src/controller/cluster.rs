@@ -14,8 +14,8 @@ pub trait Cluster: Send + Sync {
     /// Returns the violations that `apply` would find for these operations in `config`.
     fn check(&self, config: &Config, ops: &[Op]) -> Vec<Violation>;
 
-    /// Changes the config for the controller of `registry`, if the config is at the revision `base`.
-    /// Returns the new revision.
+    /// Changes the config for the controller of `registry`, if the config is at the revision
+    /// `base`. Returns the new revision.
     async fn propose(
         &self,
         registry: &Name,
@@ -29,10 +29,10 @@ pub trait Cluster: Send + Sync {
     async fn wait_until_served(&self, revision: Revision, limit: Duration) -> bool;
 }
 
-/// The reason why the cluster has not confirmed a change.
+/// The reason why the cluster has not accepted a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Rejection {
-    /// The operations are the cause, for this reason.
+    /// The operations are invalid. The text says why.
     Invalid(String),
     /// The config has a newer revision.
     Outdated,

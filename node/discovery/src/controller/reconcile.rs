@@ -1,4 +1,4 @@
-//! Keeps the config equal to the translation of the objects, and finds out when the members serve it.
+//! Keeps the config equal to the translation, and finds out when the members serve that config.
 
 use std::{sync::Arc, time::Duration};
 
@@ -115,8 +115,8 @@ impl<'a> Reconciler<'a> {
             || self.registry.kubeconfig.as_ref().is_some_and(has_changed)
     }
 
-    /// True if the checks of generated objects may have other results in `config`. Any policy counts,
-    /// because requirements and other policies can name it.
+    /// True if the checks of generated objects may have other results in `config`. Any policy
+    /// counts, because requirements and other policies can name it.
     fn affects_checks(&self, config: &Config) -> bool {
         let old = &self.config;
         let mut usable = self.registry.gateway_api.iter().flat_map(|api| &api.uses.upstreams);
@@ -178,10 +178,10 @@ impl<'a> Reconciler<'a> {
 
 /// Passes statuses on when the members serve their revision. If a member is late, the statuses are
 /// passed on without `is_served` first.
-pub(super) async fn confirm(
+pub(super) async fn mark_served(
     cluster: &dyn Cluster,
     mut proposed: watch::Receiver<Statuses>,
-    confirmed: watch::Sender<Statuses>,
+    marked: watch::Sender<Statuses>,
 ) {
     let mut served: Option<Revision> = None;
     while proposed.changed().await.is_ok() {
@@ -195,6 +195,6 @@ pub(super) async fn confirm(
             }
         }
         let is_served = statuses.revision.is_some() && statuses.revision <= served;
-        confirmed.send_replace(Statuses { is_served, ..statuses });
+        marked.send_replace(Statuses { is_served, ..statuses });
     }
 }

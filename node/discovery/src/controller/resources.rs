@@ -1,15 +1,13 @@
-//! The places of the kinds in the API of Kubernetes.
+//! The API group, version and resource name of each kind, and the collections to watch.
 
 use std::collections::BTreeSet;
 
-use kubernetes::ResourceKind;
+use kubernetes::{GATEWAY_GROUP, ResourceKind};
 use model::{Name, Registry};
 
 use crate::api_server::Collection;
 
-const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
-
-/// Returns the objects of a kind in a namespace, or in all.
+/// Returns the collection of a kind in one namespace, or in all namespaces.
 pub(super) fn collection(kind: ResourceKind, namespace: Option<String>) -> Collection {
     let (group, version, plural) = match kind {
         ResourceKind::GatewayClass => (GATEWAY_GROUP, "v1", "gatewayclasses"),

@@ -43,10 +43,10 @@ pub(super) struct Statuses {
 type WriteResult = Result<Option<Value>, String>;
 
 /// Replaces the status of an object, if the object has the given `resourceVersion`.
-pub(super) type Sender = Box<dyn Fn(&ObjectKey, &str, Value) -> BoxFuture<'static, WriteResult> + Send>;
+pub(super) type StatusSender = Box<dyn Fn(&ObjectKey, &str, Value) -> BoxFuture<'static, WriteResult> + Send>;
 
 /// Returns the sender for an API server.
-pub(super) fn sender(client: kube::Client) -> Sender {
+pub(super) fn sender(client: kube::Client) -> StatusSender {
     Box::new(move |key: &ObjectKey, resource_version: &str, status: Value| {
         let Collection { group, version, kind, plural, .. } = resources::collection(key.kind, None);
         let ObjectKey { namespace, name, .. } = key;
@@ -71,7 +71,7 @@ async fn put(client: kube::Client, path: String, body: Value) -> WriteResult {
 
 /// An object as the API server has it.
 #[derive(Default)]
-struct Observed {
+struct ObservedObject {
     resource_version: String,
     status: Value,
     /// The version of the store in which the object last changed. Older translations are not about
@@ -81,7 +81,7 @@ struct Observed {
     compared: Option<(Arc<Status>, bool)>,
 }
 
-impl Observed {
+impl ObservedObject {
     /// Reads a new state of the object. Returns `false` if the state is already known.
     fn update(&mut self, object: &Value) -> bool {
         let resource_version = object["metadata"]["resourceVersion"].as_str().unwrap_or_default();
@@ -100,9 +100,9 @@ impl Observed {
 
 /// Writes the statuses that differ from the wanted ones.
 pub(super) struct Writer {
-    send: Sender,
+    send: StatusSender,
     wanted: watch::Receiver<Statuses>,
-    observed: BTreeMap<ObjectKey, Observed>,
+    observed: BTreeMap<ObjectKey, ObservedObject>,
     /// The objects whose status must be compared.
     pending: BTreeSet<ObjectKey>,
     /// The objects with a write in flight, and the `resourceVersion` of that write.
@@ -116,7 +116,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn new(send: Sender, wanted: watch::Receiver<Statuses>, reporter: Reporter) -> Self {
+    pub(super) fn new(send: StatusSender, wanted: watch::Receiver<Statuses>, reporter: Reporter) -> Self {
         Self {
             send,
             wanted,
@@ -131,8 +131,8 @@ impl Writer {
         }
     }
 
-    /// Records the state of an object. `changed_in` is the new version of the store, if the object's
-    /// translation may change.
+    /// Records the state of an object. `changed_in` is the new version of the store, if the
+    /// object's translation may change.
     pub(super) fn observe(&mut self, key: &ObjectKey, object: &Value, changed_in: Option<u64>) {
         let observed = self.observed.entry(key.clone()).or_default();
         observed.changed_in = changed_in.unwrap_or(observed.changed_in);

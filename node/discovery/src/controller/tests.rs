@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::{changes::Wanted, watcher::Watch, *};
+use super::{changes::WantedObjects, watcher::WatchState, *};
 use crate::api_server::Event;
 
 /// Refuses each change with an object whose name contains `bad`.
@@ -88,7 +88,7 @@ fn route(object: &str) -> Value {
     json!({"upstream": "u", "kubernetes": origin})
 }
 
-fn wanted(objects: &[&str]) -> Wanted {
+fn wanted(objects: &[&str]) -> WantedObjects {
     let generate = |object: &&str| {
         let source =
             ObjectKey { kind: ResourceKind::HttpRoute, namespace: "shop".into(), name: (*object).into() };
@@ -189,10 +189,10 @@ async fn objects_are_deleted_only_with_complete_lists_and_a_class() {
 async fn statuses_count_as_served_only_when_the_members_have_their_revision() {
     let cluster = FakeCluster::new(&[]);
     for (revision, is_served) in [(None, false), (Some(Revision(1)), true), (Some(Revision(2)), false)] {
-        let (proposed, unconfirmed) = watch::channel(Statuses::default());
-        let (confirmed, writable) = watch::channel(Statuses::default());
+        let (proposed, received) = watch::channel(Statuses::default());
+        let (marked, writable) = watch::channel(Statuses::default());
         proposed.send_replace(Statuses { version: 7, revision, ..Statuses::default() });
-        settle(reconcile::confirm(&cluster, unconfirmed, confirmed)).await;
+        settle(reconcile::mark_served(&cluster, received, marked)).await;
         let statuses = writable.borrow().clone();
         assert_eq!((statuses.version, statuses.is_served), (7, is_served));
     }
@@ -203,7 +203,7 @@ async fn a_status_is_written_until_it_succeeds_and_never_again() {
     let (failures, prod) = (Failures::default(), name("prod"));
     let attempts = Arc::new(Mutex::new(Vec::<Value>::new()));
     let recorded = attempts.clone();
-    let send: status::Sender = Box::new(move |_: &ObjectKey, _: &str, status: Value| {
+    let send: status::StatusSender = Box::new(move |_: &ObjectKey, _: &str, status: Value| {
         let mut object = class("2");
         object["status"] = status;
         recorded.lock().push(object.clone());
@@ -212,7 +212,7 @@ async fn a_status_is_written_until_it_succeeds_and_never_again() {
     });
     let (wanted, writable) = watch::channel(Statuses::default());
     let mut writer = Writer::new(send, writable, failures.reporter(&prod, "status"));
-    let mut classes = Watch::new(ResourceKind::GatewayClass, failures.reporter(&prod, "classes"));
+    let mut classes = WatchState::new(ResourceKind::GatewayClass, failures.reporter(&prod, "classes"));
     let mut store = Store::default();
     classes.apply(Event::Listed(vec![class("1")]), &mut store, &mut writer);
     let translation = Translator::new(prod, &registry()).translate(&store.objects, &FakeCluster::new(&[]));

@@ -30,7 +30,7 @@ pub(super) struct Store {
 }
 
 /// The state of the watch of one kind, in one namespace or in all.
-pub(super) struct Watch {
+pub(super) struct WatchState {
     kind: ResourceKind,
     keys: BTreeSet<ObjectKey>,
     /// True if the watch has a complete list, and has not failed since.
@@ -38,7 +38,7 @@ pub(super) struct Watch {
     reporter: Reporter,
 }
 
-impl Watch {
+impl WatchState {
     pub(super) fn new(kind: ResourceKind, reporter: Reporter) -> Self {
         Self { kind, keys: BTreeSet::new(), is_current: false, reporter }
     }
@@ -97,12 +97,12 @@ pub(super) async fn run(
     mut writer: Writer,
 ) {
     let (mut watches, mut events) =
-        (Vec::<Watch>::new(), SelectAll::<BoxStream<'static, (usize, Event)>>::new());
+        (Vec::<WatchState>::new(), SelectAll::<BoxStream<'static, (usize, Event)>>::new());
     for (kind, collection) in resources::collections(registry) {
         let scope = collection.namespace.as_ref().map(|namespace| format!(" in {namespace}"));
         let part = format!("{}{}", collection.plural, scope.unwrap_or_default());
         let index = watches.len();
-        watches.push(Watch::new(kind, failures.reporter(name, &part)));
+        watches.push(WatchState::new(kind, failures.reporter(name, &part)));
         events.push(api_server::watch(client.clone(), collection).map(move |event| (index, event)).boxed());
     }
     loop {

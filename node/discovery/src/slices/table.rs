@@ -49,7 +49,8 @@ impl Slice {
         self.endpoints.as_deref().filter(|_| self.address_type != "FQDN").unwrap_or_default()
     }
 
-    /// Returns the name and number of each TCP port. The only port of a Service may have an empty name.
+    /// Returns the name and number of each TCP port. The only port of a Service may have an empty
+    /// name.
     fn ports(&self) -> impl Iterator<Item = (&str, u16)> {
         let ports = self.ports.iter().flatten();
         ports.filter(|port| port.protocol.as_deref().is_none_or(|protocol| protocol == "TCP")).filter_map(
