@@ -210,6 +210,12 @@ export type Each = {
   parallel?: number;
 };
 
+export type EmptySource = {
+  target: string;
+  upstream: string;
+  why: string;
+};
+
 export type Event = {
   address?: string;
   at_ms: number;
@@ -956,6 +962,7 @@ export type TargetHealth = {
 };
 
 export type TargetHealthReport = {
+  empty?: Array<EmptySource>;
   items: Array<TargetHealth>;
   out: number;
   silent?: Array<NodeId>;

@@ -196,7 +196,8 @@ impl Rule {
         // The same replacement gives different paths if the matched prefixes differ.
         let uses_match = matches!(self.rewrite(), Rewrite::Prefix(_) | Rewrite::Parts(_));
         !self.is_draft
-            && !(uses_match || self.rewrites_prefix_for_one_upstream())
+            && !uses_match
+            && !self.rewrites_prefix_for_one_upstream()
             && (&self.problems, &self.refused, &self.treatment)
                 == (&other.problems, &other.refused, &other.treatment)
     }

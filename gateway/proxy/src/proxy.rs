@@ -270,6 +270,13 @@ impl<'a> Flow<'a> {
         self.serve(head, matched, &target, Start { hop: found, received, ..Start::default() }).await
     }
 
+    fn record_upstream(&mut self, upstream: &CompiledUpstream) {
+        let trail = &mut self.ending.record.trail;
+        trail.side = self.side;
+        trail.set_upstream(&upstream.name);
+        trail.has_new_targets = upstream.targets_changed_ms >= self.plan.revision_ms;
+    }
+
     /// Runs the policies of the route, and then its action.
     async fn serve(
         &mut self,
@@ -336,9 +343,7 @@ impl<'a> Flow<'a> {
             return Ok(self.respond_with(fixed, route, split));
         }
         let upstream = self.upstream(name).await?;
-        self.ending.record.trail.side = self.side;
-        self.ending.record.trail.set_upstream(&upstream.name);
-        self.ending.record.trail.has_new_targets = upstream.targets_changed_ms >= self.plan.revision_ms;
+        self.record_upstream(&upstream);
         let client = client.nearest();
         if let Some(rules) = &upstream.affinity {
             let (headers, query) =
