@@ -17,7 +17,11 @@ impl Experiment {
         let objects: Map<String, Value> =
             objects.map(|(number, ip)| (format!("ip{number}"), json!({"ip": ip.to_string()}))).collect();
         let document = json!({"version": 1, "floating_ips": objects});
-        self.nodes.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+        let body = json!({"document": document.to_string()});
+        self.recording.record_write(|| {
+            let result = self.nodes.admin(0).must("POST", "/v1/apply?wait=all", &body);
+            result["revision"].as_u64().expect("the revision of the change")
+        });
         self.observe_floating_ips();
     }
 
