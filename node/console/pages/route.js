@@ -6,7 +6,15 @@ import { charts } from "../parts/chart.js";
 import { figures, NO_REQUESTS, trafficTable } from "../parts/columns.js";
 import { h } from "../parts/dom.js";
 import { count, gwctl, percent } from "../parts/format.js";
-import { actions, configAndHistory, destination, hosts, origin, paths, policiesOf } from "../parts/objects.js";
+import {
+  actions,
+  configAndHistory,
+  destination,
+  hosts,
+  origin,
+  paths,
+  policiesOf,
+} from "../parts/objects.js";
 import { problemList } from "../parts/problems.js";
 import { canaryCard } from "../parts/rollouts.js";
 import { table } from "../parts/table.js";
