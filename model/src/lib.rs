@@ -33,6 +33,7 @@ pub mod id;
 mod inline_schema;
 pub mod key;
 mod kind;
+pub mod kubeconfig;
 pub mod lease;
 mod listener;
 pub mod named_secret;

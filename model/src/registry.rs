@@ -1,8 +1,6 @@
 //! Registries: Kubernetes clusters and Consul datacenters from which upstreams take their targets
 //! (ADR 0147).
 
-pub mod kubeconfig;
-
 use std::{fmt, net::SocketAddr};
 
 use schemars::JsonSchema;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use super::{Violations, text};
 use crate::{
-    Change, Config, Kind, Name, Registry,
-    registry::{GatewayApi, RegistryKind, kubeconfig},
+    Change, Config, Kind, Name, Registry, kubeconfig,
+    registry::{GatewayApi, RegistryKind},
 };
 
 /// The maximum length of the name of a registry with a controller. It is part of generated names.

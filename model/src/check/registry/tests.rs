@@ -1,8 +1,8 @@
 use serde_json::{Value, json};
 
 use crate::{
-    Change, Config, Kind, Name, Op, Violation, document::canonical, policy::TestCatalog,
-    registry::kubeconfig::tests::GOOD,
+    Change, Config, Kind, Name, Op, Violation, document::canonical, kubeconfig::tests::GOOD,
+    policy::TestCatalog,
 };
 
 fn put(kind: Kind, name: &str, value: &Value) -> Op {
