@@ -6,7 +6,7 @@ import { EVENT } from "../parts/columns.js";
 import { h } from "../parts/dom.js";
 import { time } from "../parts/format.js";
 import { problemBadge, titleOf } from "../parts/problems.js";
-import { isReverted, verdictCell } from "../parts/rollouts.js";
+import { isByController, isReverted, verdictCell } from "../parts/rollouts.js";
 import { table } from "../parts/table.js";
 import { link, parameter } from "../state.js";
 
@@ -60,7 +60,7 @@ async function changes() {
           name: "Undo",
           style: "number",
           cell: (event) =>
-            !isReverted(event) &&
+            !isReverted(event) && !isByController(event) &&
             changeButton("Revert", (forms) => forms.undo("revert", event.revision ?? 0), "small"),
         },
       ],

@@ -6,7 +6,7 @@ import { nameColumn, REFUSED_BAD, shareCell } from "../parts/columns.js";
 import { diff } from "../parts/diff.js";
 import { h } from "../parts/dom.js";
 import { count, duration, gwctl, plural, time } from "../parts/format.js";
-import { verdictCard } from "../parts/rollouts.js";
+import { isByController, verdictCard } from "../parts/rollouts.js";
 import { known, parameter } from "../state.js";
 import { tableCard } from "../parts/table.js";
 
@@ -43,7 +43,7 @@ export async function load() {
       title(),
       [`By ${event.author} at ${time(event.at_ms / 1000)}`, event.message && `: “${event.message}”`],
       changeButton("Roll back to here", (forms) => forms.undo("rollback", revision)),
-      changeButton("Revert", (forms) => forms.undo("revert", revision), "primary"),
+      !isByController(event) && changeButton("Revert", (forms) => forms.undo("revert", revision), "primary"),
     ),
     verdict(),
     worse > 0 &&

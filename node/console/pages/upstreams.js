@@ -98,7 +98,7 @@ function drainButton(target) {
  */
 export function targetTable({ rows, empty }, filter) {
   const notes = empty.map(({ upstream, target, why }) =>
-    h("p", { class: "quiet" }, `Upstream ${upstream} has no target from ${target}: ${why}`)
+    h("p", { class: "quiet inside" }, `Upstream ${upstream} has no target from ${target}: ${why}`)
   );
   return [rowTable(rows, filter), notes];
 }

@@ -281,3 +281,6 @@ export function canaryCard(route) {
     }),
   );
 }
+
+/** True for a revision that can't be reverted, because a controller has made it. @param {{author: string}} event */
+export const isByController = ({ author }) => author.startsWith("kubernetes:");
