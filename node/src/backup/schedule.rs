@@ -44,7 +44,7 @@ impl BackupStatus {
     /// Fails if the registry already has a metric with this name.
     pub(crate) fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
         let last_success = IntGauge::new(
-            "phalanx_backup_last_success_seconds",
+            "phalanx_backup_last_success_timestamp_seconds",
             "Unix time of this node's newest backup in `backup_dir`, or 0 if it knows none.",
         )?;
         registry.register(Box::new(last_success.clone()))?;

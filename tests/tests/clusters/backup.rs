@@ -278,8 +278,9 @@ fn neither_a_restart_nor_a_removed_node_adds_a_backup() {
     until("the restarted node has found its backup", || {
         let metrics = cluster.admin(0).ask("GET", "/metrics", &Value::Null).ok()?.body;
         let metrics = String::from_utf8(metrics).unwrap();
-        let time =
-            metrics.lines().find_map(|line| line.strip_prefix("phalanx_backup_last_success_seconds "))?;
+        let time = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix("phalanx_backup_last_success_timestamp_seconds "))?;
         (time != "0").then_some(())
     });
     // With the long interval, a backup would take longer than two of the other node.

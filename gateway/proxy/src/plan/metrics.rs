@@ -69,7 +69,7 @@ fn policies(plan: &Plan) -> Vec<Family> {
 
 fn certificates(plan: &Plan) -> Vec<Family> {
     let mut expiry = Family::gauge(
-        "phalanx_certificate_expiry_seconds",
+        "phalanx_certificate_expiry_timestamp_seconds",
         &["certificate"],
         "When a certificate expires, in seconds since 1970. Only for the 1,000 \
          certificates that expire first.",

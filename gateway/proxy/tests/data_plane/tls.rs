@@ -112,7 +112,8 @@ async fn the_certificate_is_selected_by_server_name() {
     }
     assert_eq!(header(&origin.last().head, "x-forwarded-proto"), Some("https"));
     assert_eq!(gateway.metric("phalanx_tls_handshakes_total"), Some(6.0));
-    let expiry = gateway.metric("phalanx_certificate_expiry_seconds{certificate=\"wild\"}").unwrap();
+    let expiry =
+        gateway.metric("phalanx_certificate_expiry_timestamp_seconds{certificate=\"wild\"}").unwrap();
     assert!(expiry > 1.7e9, "{expiry}");
 }
 

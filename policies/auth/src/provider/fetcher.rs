@@ -61,9 +61,9 @@ impl ProviderMetrics {
              `failure` if there is no answer or an error other than 400, else `success`.",
         );
         let fetched = Opts::new(
-            "phalanx_key_set_fetched_seconds",
+            "phalanx_key_set_fetched_timestamp_seconds",
             "When the keys of an identity provider were last fetched, in seconds since 1970. \
-             Their age is `time() - phalanx_key_set_fetched_seconds`, normally below 600.",
+             Their age is `time() - phalanx_key_set_fetched_timestamp_seconds`, normally below 600.",
         );
         let metrics = Self {
             requests: IntCounterVec::new(requests, &["issuer", "outcome"])?,

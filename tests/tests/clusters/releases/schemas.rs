@@ -19,6 +19,8 @@ const REMOVED: &[&str] = &[
     "http2-connection-window",
     "http2_connection_window",
     "HTTP2_CONNECTION_WINDOW",
+    "phalanx_certificate_expiry_seconds",
+    "phalanx_key_set_fetched_seconds",
 ];
 
 /// This version was never published, so no cluster has both its nodes and later ones.
