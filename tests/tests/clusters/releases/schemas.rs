@@ -21,6 +21,7 @@ const REMOVED: &[&str] = &[
     "HTTP2_CONNECTION_WINDOW",
     "phalanx_certificate_expiry_seconds",
     "phalanx_key_set_fetched_seconds",
+    "phalanx_tcp_connections_total",
 ];
 
 /// This version was never published, so no cluster has both its nodes and later ones.

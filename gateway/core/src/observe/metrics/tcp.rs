@@ -92,7 +92,7 @@ pub(super) fn families(all: &[Arc<Metrics>]) -> [Family; 4] {
     let mut open = Family::gauge("phalanx_tcp_connections", &[], "Open connections to TCP routes.");
     open.add(&[], Count::sum(all, |worker| &worker.tcp.open));
     let help = "Ended connections to TCP routes, by how they ended.";
-    let mut ends = Family::counter("phalanx_tcp_connections_total", &["end"], help);
+    let mut ends = Family::counter("phalanx_tcp_connections_closed_total", &["end"], help);
     for end in End::VARIANTS {
         ends.add(&[end.as_str()], Count::sum(all, |worker| &worker.tcp.ends[*end as usize]));
     }

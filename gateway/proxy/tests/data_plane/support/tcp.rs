@@ -45,7 +45,7 @@ impl Tcp for TestGateway {
     }
 
     fn ended_connections(&self, how: &str) -> f64 {
-        self.metric(&format!("phalanx_tcp_connections_total{{end=\"{how}\"}}")).unwrap()
+        self.metric(&format!("phalanx_tcp_connections_closed_total{{end=\"{how}\"}}")).unwrap()
     }
 }
 
