@@ -63,7 +63,7 @@ impl Limits {
 fn format_usage(used: &LimitReport, names: &NodeNames) -> String {
     const ONLY_A_PART: &str = "so it can use only a part of each limit";
     let node = names.name(used.node_id);
-    let sharing = match (used.cut_off, used.nodes) {
+    let sharing = match (used.partitioned, used.nodes) {
         (true, 1) => format!("node {node} reaches no other node, {ONLY_A_PART}"),
         (true, nodes) => format!("node {node} reaches only {} other nodes, {ONLY_A_PART}", nodes - 1),
         (false, 1) => format!("node {node} shares limits with no other node"),
@@ -156,7 +156,7 @@ mod tests {
         let used = LimitReport {
             node_id: NodeId(1),
             nodes: 2,
-            cut_off: false,
+            partitioned: false,
             keys: 9,
             items: vec![item, unnamed],
             in_flight: Vec::new(),

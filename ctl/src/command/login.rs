@@ -73,13 +73,14 @@ impl Login {
             output::note("warning: unset PHALANX_TOKEN, or other commands use it instead of the new token");
         }
         let (label, role) = (login.label, format!("{:?}", login.role).to_lowercase());
-        let shown = json!({"context": name, "label": label, "role": role, "expires_ms": login.expires_ms});
+        let shown =
+            json!({"context": name, "label": label, "role": role, "expires_at_ms": login.expires_at_ms});
         output::print(global.output, &shown, |_| {
             format!(
                 "Logged in as {} with the role {role}.\nContext: {}\nExpires: {}\n",
                 sanitize(&label),
                 sanitize(&name),
-                format_expiry(login.expires_ms),
+                format_expiry(login.expires_at_ms),
             )
         })
     }

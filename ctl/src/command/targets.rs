@@ -81,7 +81,7 @@ fn format_state(item: &TargetHealth) -> String {
 /// Formats the results of health checks by node.
 fn format_checks(item: &TargetHealth, names: &NodeNames) -> String {
     let by = |is_healthy: bool| {
-        let found = item.found.iter().filter(|found| found.well == is_healthy);
+        let found = item.found.iter().filter(|found| found.healthy == is_healthy);
         let nodes: Vec<_> = found.map(|found| found.node_id).collect();
         let word = if is_healthy { "pass" } else { "fail" };
         (!nodes.is_empty()).then(|| format!("{word} on {}", names.list(&nodes)))
@@ -102,7 +102,7 @@ mod tests {
         let ejected = json!({
             "upstream": "u", "target": "a:1", "state": "ejected", "summary": "ejected", "why": "reset",
             "back_in_ms": 9_100, "failures": 5, "checked": true,
-            "found": [{"node_id": 1, "well": false, "age_ms": 10}],
+            "found": [{"node_id": 1, "healthy": false, "age_ms": 10}],
         });
         let drained = json!({
             "upstream": "u", "target": "b:1", "state": "drained", "summary": "drained", "weight": 2,

@@ -79,5 +79,5 @@ pub struct NewLogin {
     /// The role of the token.
     pub role: Role,
     /// When the token expires, in milliseconds since the Unix epoch.
-    pub expires_ms: u64,
+    pub expires_at_ms: u64,
 }

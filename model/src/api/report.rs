@@ -179,7 +179,7 @@ pub struct LimitReport {
     pub nodes: u32,
     /// True if this node cannot reach a majority of the nodes. It may then use only a part of each
     /// limit.
-    pub cut_off: bool,
+    pub partitioned: bool,
     /// The total number of keys, for all limits or for the requested policy.
     pub keys: usize,
     /// The keys that have used the largest part of their limit, in descending order.

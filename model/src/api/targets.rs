@@ -142,7 +142,7 @@ pub struct TargetCheckResult {
     /// The id of the node.
     pub node_id: NodeId,
     /// True if the target is healthy.
-    pub well: bool,
+    pub healthy: bool,
     /// The age of the result in milliseconds.
     pub age_ms: u64,
 }

@@ -10,5 +10,5 @@ policy::declare_reasons! {
     TOO_MANY_IN_FLIGHT "too_many_in_flight" "exhausted" Client,
     /// The node can't reach the nodes that share a limit with it.
     /// Next: Repair the network between the nodes (UDP).
-    CUT_OFF "cut_off" "unavailable" Unreachable,
+    PARTITIONED "partitioned" "unavailable" Unreachable,
 }

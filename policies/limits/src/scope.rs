@@ -57,7 +57,7 @@ impl OnPartition {
     pub(super) fn check(self, exchange: &Exchange<'_>) -> Result<(), Refusal> {
         if self == Self::Deny && exchange.rates.limiter().is_isolated() {
             let text = "Rate limits can't be checked at the moment. Try again later.";
-            return Err(Refusal::new(Code::Unavailable, reasons::CUT_OFF, text));
+            return Err(Refusal::new(Code::Unavailable, reasons::PARTITIONED, text));
         }
         Ok(())
     }

@@ -110,7 +110,7 @@ mod tests {
     fn each_reason_is_the_fault_that_its_code_suggests_or_a_known_exception() {
         standard();
         let of_client = ["over_budget", "token_key_new"];
-        let unreachable = ["isolated", "cut_off", "no_target", "connect_refused", "connect_timeout"];
+        let unreachable = ["isolated", "partitioned", "no_target", "connect_refused", "connect_timeout"];
         for reason in policy::Reason::all() {
             let expected = match reason.code() {
                 _ if of_client.contains(&reason.as_str()) => "Client",

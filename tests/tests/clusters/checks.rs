@@ -45,7 +45,7 @@ fn target_health(cluster: &Cluster, index: usize) -> (String, Vec<(u64, bool)>) 
     let health = cluster.admin(index).must("GET", "/v1/health/targets", &Value::Null);
     let item = &health["items"][0];
     let found = item["found"].as_array().into_iter().flatten();
-    let found = found.filter_map(|found| Some((found["node_id"].as_u64()?, found["well"].as_bool()?)));
+    let found = found.filter_map(|found| Some((found["node_id"].as_u64()?, found["healthy"].as_bool()?)));
     let id = cluster.admin(index).id();
     let own = item["nodes"].as_array().into_iter().flatten().find(|node| node["node_id"] == id);
     (own.and_then(|node| node["state"].as_str()).unwrap_or_default().to_owned(), found.collect())

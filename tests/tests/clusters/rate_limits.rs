@@ -60,7 +60,7 @@ fn about(requests: u32) -> std::ops::RangeInclusive<u32> {
 fn connected_nodes(cluster: &Cluster, index: usize) -> (u64, bool) {
     let limits = cluster.admin(index).ask("GET", "/v1/limits", &Value::Null);
     let limits = limits.map(|answer| answer.json()).unwrap_or_default();
-    (limits["nodes"].as_u64().unwrap_or_default(), limits["cut_off"] == true)
+    (limits["nodes"].as_u64().unwrap_or_default(), limits["partitioned"] == true)
 }
 
 fn wait_until_connected(cluster: &Cluster) {

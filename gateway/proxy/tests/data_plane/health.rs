@@ -276,7 +276,7 @@ fn checked_once(addresses: &[SocketAddr]) -> Value {
 fn found(gateway: &TestGateway) -> Vec<(u64, bool)> {
     let health = gateway.inner.targets(None);
     let found = health.items.iter().flat_map(|item| &item.found);
-    found.map(|found| (found.node_id.0, found.well)).collect()
+    found.map(|found| (found.node_id.0, found.healthy)).collect()
 }
 
 #[tokio::test]

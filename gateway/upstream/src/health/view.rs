@@ -202,7 +202,7 @@ fn check_results(upstream: &CompiledUpstream, endpoint: &Endpoint) -> Vec<Target
     let results = results.iter().flat_map(|results| results.iter());
     let found = results.map(|result| TargetCheckResult {
         node_id: NodeId(result.by),
-        well: result.is_healthy,
+        healthy: result.is_healthy,
         age_ms: now_ms.saturating_sub(result.at_ms),
     });
     found.filter(|found| found.age_ms <= result_ttl_ms).collect()

@@ -33,7 +33,7 @@ async fn used(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
     let member = &*node.member()?;
     let view = &member.limits;
     let (used, keys) = view.most_used(top, &selection, &find_names(member, &selection).await);
-    let (nodes, cut_off) = view.reached();
+    let (nodes, partitioned) = view.reached();
     let config = member.consensus.config().borrow().clone();
     let mut items: Vec<_> = used.into_iter().map(|used| to_limit_item(used, &config)).collect();
     let in_flight = view.in_flight(top, &selection);
@@ -45,7 +45,7 @@ async fn used(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
         items.iter_mut().for_each(|item| content::hide_in_counter(&mut item.by));
         in_flight.iter_mut().for_each(|item| content::hide_in_counter(&mut item.by));
     }
-    reply::json(&LimitReport { node_id: view.me(), nodes, cut_off, keys, items, in_flight })
+    reply::json(&LimitReport { node_id: view.me(), nodes, partitioned, keys, items, in_flight })
 }
 
 /// Fails if the policy or consumer of a selection does not exist. Call it only if no key matches,

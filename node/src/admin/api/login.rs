@@ -76,12 +76,12 @@ async fn log_in(node: Arc<Node>, call: Call<LogIn>) -> Answer<NewLogin> {
         return Err(Refusal::from_code(Code::Exhausted, text));
     }
     let lifetime = entry.spec.lifetime.unwrap_or(if is_person { PERSON_LIFETIME } else { PIPELINE_LIFETIME });
-    let (token, expires_ms) = (tokens::Admin::generate(), clock::unix_ms() + clock::millis(lifetime));
-    let stored = token.stored(role, label.clone(), Some(expires_ms));
+    let (token, expires_at_ms) = (tokens::Admin::generate(), clock::unix_ms() + clock::millis(lifetime));
+    let stored = token.stored(role, label.clone(), Some(expires_at_ms));
     let login = Login { token: stored, sso, sso_changed: entry.changed, number: 0 };
     (call.caller, call.action.role) = (Caller::new(&label, role), Some(role));
     cluster::propose(&member, &call, ClusterChange::LogIn { id: token.id.clone(), login }).await?;
-    let reply = reply::json(&NewLogin { token: token.text(), label, role, expires_ms })?;
+    let reply = reply::json(&NewLogin { token: token.text(), label, role, expires_at_ms })?;
     Ok(reply.with_header(header::CACHE_CONTROL, HeaderValue::from_static("no-store")))
 }
 

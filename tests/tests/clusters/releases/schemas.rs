@@ -22,6 +22,10 @@ const REMOVED: &[&str] = &[
     "phalanx_certificate_expiry_seconds",
     "phalanx_key_set_fetched_seconds",
     "phalanx_tcp_connections_total",
+    ".well",
+    "requires well",
+    ".cut_off",
+    "requires cut_off",
 ];
 
 /// This version was never published, so no cluster has both its nodes and later ones.
