@@ -1,5 +1,5 @@
 //! Links in Markdown files lead somewhere, every page of docs/ is in the site's table of contents,
-//! and source files that the docs name exist.
+//! source files that the docs name exist, and release files have the version of the workspace.
 
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
@@ -156,5 +156,54 @@ fn every_decision_has_a_status_and_is_in_the_index() {
         let status = text.split("\n\n").nth(1).and_then(|first| first.strip_prefix("**Status:** "));
         let is_known = |status: &str| status.starts_with("accepted") || status.starts_with("replaced by [");
         assert!(status.is_some_and(is_known), "{name} must begin with its status");
+    }
+}
+
+/// True if the line names a release file or an image tag of another version than `version`.
+fn names_another_release(line: &str, version: &str) -> bool {
+    let suffixes = line.split("phalanx").skip(1).filter_map(|rest| rest.strip_prefix(['-', '_', ':']));
+    let numbers = suffixes.filter_map(|rest| rest.split(|c: char| !c.is_ascii_digit() && c != '.').next());
+    // A number without a dot is a pod or a port, as in `phalanx-0` and `phalanx:9000`.
+    numbers.map(|number| number.trim_matches('.')).any(|number| number.contains('.') && number != version)
+}
+
+#[test]
+fn release_files_and_image_tags_have_the_version_of_the_workspace() {
+    // Without a suffix such as `-rc.1`, which each package format writes differently.
+    let version = env!("CARGO_PKG_VERSION").split('-').next().unwrap();
+    let mut files = BTreeSet::from([PathBuf::from("README.md")]);
+    find_files(Path::new("docs"), ".md", &mut files).unwrap();
+    find_files(Path::new("deploy"), "", &mut files).unwrap();
+    let mut outdated = Vec::new();
+    // Decisions are history.
+    for file in files.iter().filter(|file| !file.starts_with("docs/adr")) {
+        let bytes = fs::read(Path::new(ROOT).join(file)).unwrap();
+        for (index, line) in String::from_utf8_lossy(&bytes).lines().enumerate() {
+            if names_another_release(line, version) {
+                outdated.push(format!("{}:{}: {line}", file.display(), index + 1));
+            }
+        }
+    }
+    assert!(
+        outdated.is_empty(),
+        "Cargo.toml has version {version}, but these lines name another one (see RELEASING.md):\n{}",
+        outdated.join("\n")
+    );
+}
+
+#[test]
+fn names_of_other_releases_are_found() {
+    for line in [
+        "apt install ./phalanx_1.2.3-1_amd64.deb",
+        "dnf install ./phalanx-1.2.3-1.x86_64.rpm",
+        "helm install phalanx ./phalanx-1.2.3.tgz",
+        "docker push registry.example/phalanx:1.2.3",
+    ] {
+        assert!(!names_another_release(line, "1.2.3"), "{line}");
+        assert!(names_another_release(line, "1.2.30"), "{line}");
+    }
+    assert!(names_another_release("docker tag phalanx:1.2.3 phalanx:1.2.2", "1.2.3"));
+    for line in ["phalanx-0.phalanx:9000", "phalanx:dev", "phalanx_old.deb", "From 0.1.0 to 0.2.0"] {
+        assert!(!names_another_release(line, "1.2.3"), "{line}");
     }
 }
