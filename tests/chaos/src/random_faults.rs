@@ -45,7 +45,7 @@ pub fn inject(nodes: &mut dyn Nodes, recording: &Recording, rng: &mut Rng, opera
                 nodes.heal();
             }
             _ => {
-                let to = json!({"node_id": nodes.admin(index).status()["node_id"]});
+                let to = json!({"to": nodes.admin(index).status()["node_id"]});
                 // This node may already be the leader, or there may be none.
                 let _ = nodes.admin(other).ask("POST", "/v1/cluster/transfer", &to);
             }

@@ -113,7 +113,7 @@ fn inject_fault(nodes: &dyn Nodes, rng: &mut Rng) {
             nodes.cut(other, index);
         }
         _ => {
-            let to = json!({"node_id": nodes.admin(index).status()["node_id"]});
+            let to = json!({"to": nodes.admin(index).status()["node_id"]});
             // This node may already be the leader, or there may be none.
             let _ = nodes.admin(other).ask("POST", "/v1/cluster/transfer", &to);
         }

@@ -100,7 +100,7 @@ fn make_adjustable(experiment: &mut Experiment) -> [usize; 2] {
     let _ = experiment.nodes.admin(indexes[1]).ask(
         "POST",
         "/v1/cluster/transfer",
-        &serde_json::json!({"node_id": experiment.nodes.admin(indexes[0]).id()}),
+        &serde_json::json!({"to": experiment.nodes.admin(indexes[0]).id()}),
     );
     experiment.wait_for_writes();
     experiment.restart_measurements();
