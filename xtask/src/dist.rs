@@ -2,6 +2,7 @@
 
 mod chart;
 mod checksums;
+mod gwctl;
 mod image;
 mod licenses;
 mod packages;
@@ -69,6 +70,8 @@ enum Step {
         #[arg(long, value_name = "FOLDER")]
         programs: Option<PathBuf>,
     },
+    /// Build an archive with only gwctl into target/dist/gwctl; this is the release for macOS
+    Gwctl,
     /// Build the container image, without access to a registry
     Image {
         /// The name of the image
@@ -129,6 +132,7 @@ pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
             packages::build(sh, &find_or_build_binaries(sh, folder.as_deref())?, &dist)?;
             checksums::write(sh, &dist, None)
         }
+        Some(Step::Gwctl) => gwctl::build(sh, &dist.join("gwctl")),
         Some(Step::Image { tag, debug: true, .. }) => debug_image(sh, &crate::build::binaries(sh)?, tag),
         Some(Step::Image { tag, programs: folder, debug: false }) => {
             image::release_image(sh, &find_or_build_binaries(sh, folder.as_deref())?, tag)

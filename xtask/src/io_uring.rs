@@ -1,16 +1,20 @@
 //! Finds out whether this machine has io_uring, and checks the `unsafe` code that uses it.
 
-use std::os::fd::RawFd;
-
 use anyhow::Result;
-use send_batch::Batch;
 use xshell::{Shell, cmd};
 
 /// Returns the reason why io_uring can't be used, or `None` if it can.
+#[cfg(target_os = "linux")]
 pub(crate) fn why_unavailable() -> Option<&'static str> {
-    Batch::<RawFd>::with_io_uring()
+    send_batch::Batch::<std::os::fd::RawFd>::with_io_uring()
         .is_err()
         .then_some("io_uring needs Linux 6.1, and seccomp or sysctl may forbid it")
+}
+
+/// Returns the reason why io_uring can't be used.
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn why_unavailable() -> Option<&'static str> {
+    Some("io_uring needs Linux")
 }
 
 /// Runs the tests of `send-batch` under AddressSanitizer.
