@@ -16,7 +16,7 @@ use hickory_resolver::{
         op::Query,
         rr::{Name, RecordType},
     },
-    system_conf::parse_resolv_conf,
+    system_conf,
 };
 
 /// The files that configure names on this machine. Changes take effect without a restart.
@@ -38,8 +38,7 @@ impl Sources {
     pub(crate) fn read(servers: &[SocketAddr], strategy: LookupIpStrategy) -> Result<Self, NetError> {
         let modified = read_modified();
         let (config, mut options) = if servers.is_empty() {
-            let text = std::fs::read(RESOLV_FILE).map(|bytes| without_invalid_domains(&bytes));
-            text.map_err(NetError::from).and_then(parse_resolv_conf).unwrap_or_else(|error| {
+            read_system_config().unwrap_or_else(|error| {
                 tracing::warn!(%error, "can't use /etc/resolv.conf; using the DNS server on this machine");
                 // The default of the C library, see resolv.conf(5).
                 (config_for(&[SocketAddr::from(([127, 0, 0, 1], 53))]), ResolverOpts::default())
@@ -86,8 +85,20 @@ pub(crate) fn parse_hosts(bytes: &[u8]) -> Hosts {
     hosts
 }
 
+#[cfg(not(target_vendor = "apple"))]
+fn read_system_config() -> Result<(ResolverConfig, ResolverOpts), NetError> {
+    system_conf::parse_resolv_conf(without_invalid_domains(&std::fs::read(RESOLV_FILE)?))
+}
+
+/// For `gwctl` on macOS, where hickory reads the system's settings and has no parser for the file.
+#[cfg(target_vendor = "apple")]
+fn read_system_config() -> Result<(ResolverConfig, ResolverOpts), NetError> {
+    Ok(system_conf::read_system_conf()?)
+}
+
 /// Returns `resolv.conf` without comments and invalid search domains. hickory alone rejects the whole
 /// file for one such domain, and a whole line for one byte that is not UTF-8.
+#[cfg(not(target_vendor = "apple"))]
 fn without_invalid_domains(bytes: &[u8]) -> String {
     let clean = |line: &str| {
         let mut words: Vec<_> =
@@ -116,8 +127,9 @@ fn config_for(servers: &[SocketAddr]) -> ResolverConfig {
 }
 
 #[cfg(test)]
+#[cfg(not(target_vendor = "apple"))]
 mod tests {
-    use super::*;
+    use super::{system_conf::parse_resolv_conf, *};
 
     #[test]
     fn only_the_invalid_search_domains_are_skipped() {
