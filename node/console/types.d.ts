@@ -409,12 +409,12 @@ export type KubernetesOrigin = {
 };
 
 export type LimitReport = {
-  cut_off: boolean;
   in_flight: Array<ConcurrencyReportItem>;
   items: Array<LimitReportItem>;
   keys: number;
   node_id: NodeId;
   nodes: number;
+  partitioned: boolean;
 };
 
 export type LimitReportItem = {
@@ -519,7 +519,7 @@ export type NewKey = {
 };
 
 export type NewLogin = {
-  expires_ms: number;
+  expires_at_ms: number;
   label: string;
   role: Role;
   token: string;
@@ -938,8 +938,8 @@ export type SuggestedExceptions = {
 
 export type TargetCheckResult = {
   age_ms: number;
+  healthy: boolean;
   node_id: NodeId;
-  well: boolean;
 };
 
 export type TargetHealth = {
