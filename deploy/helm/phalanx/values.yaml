@@ -70,9 +70,11 @@ terminationGracePeriodSeconds: 45
 # new address, and the DNS of Kubernetes may answer with the old one for 30 seconds.
 minReadySeconds: 30
 
+# The limit has room for the node's memory budgets, which add up to 1.5 GiB by default. If you lower
+# it, also lower request_memory, body_memory, cache_memory and compression_memory.
 resources:
   requests: {cpu: 250m, memory: 256Mi}
-  limits: {memory: 1Gi}
+  limits: {memory: 3Gi}
 
 # RuntimeDefault forbids io_uring, which saves CPU: see docs/recipes/tuning.md.
 seccompProfile: {type: RuntimeDefault}
