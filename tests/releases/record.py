@@ -36,6 +36,29 @@ routes:
   staff: {match: [{path: {exact: /staff}}], policies: [staff], respond: {status: 200, body: staff}}
 """
 
+KUBECONFIG = {
+    "current-context": "a1",
+    "contexts": [{"name": "a1", "context": {"cluster": "a1"}}],
+    "clusters": [{"name": "a1", "cluster": {"server": "https://127.0.0.1:1"}}],
+}
+
+SSO = """
+issuer: https://a1
+client: {id: a1, secret: a1}
+grants: [{when: "'platform' in claims.groups", role: admin}]
+"""
+
+CA_CONFIG = """
+[ca]
+default_ca = a1
+[a1]
+certificate = chain.pem
+private_key = key.pem
+database = index.txt
+default_md = sha256
+default_crl_days = 36500
+"""
+
 
 def run(*words, text=""):
     done = subprocess.run(words, input=text, capture_output=True, text=True)
@@ -65,17 +88,27 @@ def free_address():
         return f"127.0.0.1:{listener.getsockname()[1]}"
 
 
-def add_examples():
-    """Stores every kind of object and every type of policy."""
+def add_certificate():
+    """Stores the certificate `a1`, which is also the CA of its clients, with a revocation list."""
     run(*"openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 36500 -subj /CN=a1"
         " -addext subjectAltName=DNS:a1 -keyout key.pem -out chain.pem".split())
+    Path("ca.cnf").write_text(CA_CONFIG)
+    Path("index.txt").write_text("R\t491231000000Z\t260101000000Z\t07\tunknown\t/CN=revoked\n")
+    run(*"openssl ca -config ca.cnf -gencrl -out list.crl".split())
+    gwctl("certificate add a1 --chain chain.pem --key key.pem --client-ca chain.pem --client-crl list.crl")
+
+
+def add_examples():
+    """Stores every kind of object and every type of policy."""
+    add_certificate()
     text = EXAMPLES.read_text().replace("$ORIGIN", "127.0.0.1:1")
     text = text.replace("$CA", json.dumps(Path("chain.pem").read_text()))
     # In YAML 1.1, which PyYAML reads, `on` is a boolean.
     examples = yaml.safe_load(text.replace("{on:", '{"on":'))
-    gwctl("certificate add a1 --chain chain.pem --key key.pem")
     gwctl("secret set a1", "0123456789abcdef0123456789abcdef")
     gwctl("secret set users", "ana:open-sesame")
+    gwctl("secret set kubeconfig", json.dumps(KUBECONFIG))
+    gwctl("sso set a1 -f -", SSO)
     for command, kind in [("schema", "schemas"), ("rule-set", "rule_sets")]:
         for name, files in examples[kind].items():
             for file, content in files.items():
@@ -122,23 +155,30 @@ def back_up(_proxy):
     return gwctl_json("cluster status")["members"][0]["feature_level"]
 
 
-def with_node(action):
+def with_node(action, data="data", *options):
     """Runs a node while `action` runs. The graceful shutdown stores the statistics."""
     proxy = free_address()
-    words = f"gwnode run --data data --name recorded --workers 1 --proxy {proxy}".split()
-    words += ["--peer", free_address(), "--admin", free_address()]
-    is_new = not Path("data").exists()
+    words = f"gwnode run --data {data} --name recorded --workers 1 --proxy {proxy}".split()
+    words += ["--peer", free_address(), "--admin", free_address(), *options]
+    is_new = not Path(data).exists()
     node = subprocess.Popen(words, stderr=open("log", "a"))
     try:
         if is_new:
-            wait_until("the node listens", Path("data/admin.sock").exists)
-            run(*"gwctl cluster init --data data".split())
-        health = "gwnode health --data data".split()
+            wait_until("the node listens", Path(data, "admin.sock").exists)
+            run("gwctl", "cluster", "init", "--data", data)
+        health = ["gwnode", "health", "--data", data]
         wait_until("the node is ready", lambda: subprocess.run(health, capture_output=True).returncode == 0)
         return action(proxy)
     finally:
         node.terminate()
         node.wait()
+
+
+def copy_encrypted():
+    """Copies the data directory, and lets a node encrypt the copy with a new data key."""
+    run("cp", "--archive", "data", "encrypted")
+    Path("data-key").write_text(os.urandom(32).hex())
+    with_node(lambda _proxy: None, "encrypted", "--data-key-file", "data-key")
 
 
 def without_prose(value):
@@ -171,7 +211,8 @@ def main():
         described = without_prose(json.loads(run("gwnode", "describe", "described")))
         described["feature_level"] = with_node(back_up)
         Path("described.json").write_text(json.dumps(described))
-        pack(target / "cluster.tar.gz.base64", "data", "backup", "expected.json")
+        copy_encrypted()
+        pack(target / "cluster.tar.gz.base64", "data", "encrypted", "data-key", "backup", "expected.json")
         pack(target / "schemas.tar.gz.base64", "described.json")
 
 
