@@ -152,6 +152,20 @@ fn a_node_starts_from_the_data_directory_of_each_release() {
 }
 
 #[test]
+fn a_node_starts_from_the_encrypted_data_directory_of_each_release() {
+    let mut releases = unpack_all("cluster");
+    // Version 0.1.0 had no encryption.
+    releases.retain(|dir| dir.path().join("encrypted/wrapped-key").exists());
+    assert!(!releases.is_empty(), "no release has an encrypted data directory");
+    for dir in releases {
+        let key = dir.path().join("data-key").display().to_string();
+        let mut recorded = Recorded::new(dir, "encrypted");
+        recorded.node.subcommand.extend(["--data-key-file".to_owned(), key]);
+        recorded.check();
+    }
+}
+
+#[test]
 fn the_backup_of_each_release_can_be_restored() {
     for dir in unpack_all("cluster") {
         Recorded::restore(dir).check();
