@@ -118,28 +118,33 @@ mod tests {
 
     use super::*;
 
+    /// The table is that of the whole machine, where other addresses may use the same port. So each
+    /// test listens at an address of its own, and looks only at that one.
+    fn listen(own: u8) -> (TcpListener, SocketAddr) {
+        let listener = TcpListener::bind(SocketAddr::from(([127, 0, 71, own], 0))).unwrap();
+        let address = listener.local_addr().unwrap();
+        (listener, address)
+    }
+
     #[test]
     fn a_connection_that_waits_to_be_accepted_is_open_and_a_listener_is_not() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let local = listener.local_addr().unwrap();
-        let all = BTreeSet::from([local.ip(), IpAddr::from([127, 0, 0, 2])]);
+        let ((_listener, local), (_unused, other)) = (listen(2), listen(3));
+        let all = BTreeSet::from([local.ip(), other.ip()]);
         assert_eq!(without_connections(all.clone(), &[local.port()]), all);
         let _client = TcpStream::connect(local).unwrap();
-        assert_eq!(without_connections(all.clone(), &[local.port()]).len(), 1);
+        assert_eq!(without_connections(all.clone(), &[local.port()]), BTreeSet::from([other.ip()]));
         assert_eq!(without_connections(all.clone(), &[0]), all);
     }
 
     #[test]
     fn a_connection_is_long_after_two_seconds_or_if_its_age_is_unknown() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (local, mut ages) = (listener.local_addr().unwrap(), Ages::default());
-        assert!(ages.find_long(&[local.port()], 0).is_empty());
+        let ((_listener, local), mut ages) = (listen(4), Ages::default());
+        let has_long =
+            |ages: &mut Ages, now_ms| ages.find_long(&[local.port()], now_ms).contains(&local.ip());
+        assert!(!has_long(&mut ages, 0));
         let _client = TcpStream::connect(local).unwrap();
-        assert_eq!(
-            [100, 2_000, 2_100].map(|now_ms| ages.find_long(&[local.port()], now_ms).len()),
-            [0, 0, 1]
-        );
-        assert_eq!(Ages::default().find_long(&[local.port()], 0).len(), 1);
+        assert_eq!([100, 2_000, 2_100].map(|now_ms| has_long(&mut ages, now_ms)), [false, false, true]);
+        assert!(has_long(&mut Ages::default(), 0));
     }
 
     #[test]
@@ -165,8 +170,7 @@ mod tests {
 
     #[test]
     fn a_target_that_refuses_new_connections_answers_while_it_has_an_open_one() {
-        let listener = TcpListener::bind("127.0.71.1:0").unwrap();
-        let target = listener.local_addr().unwrap();
+        let (listener, target) = listen(1);
         assert!(!answering_peers().contains(&target));
         let _ends = (TcpStream::connect(target).unwrap(), listener.accept().unwrap());
         drop(listener);
