@@ -139,6 +139,19 @@ async fn open_storage(dir: &Path) -> Storage {
     }
 }
 
+/// Returns an address that no other test gets, also before its node starts and while it is stopped.
+///
+/// A socket stays bound to the address until the process ends, so Linux does not assign its port
+/// again. The socket never listens, so a listener with `SO_REUSEADDR`, as in Tokio, can bind too.
+fn reserve_address() -> SocketAddr {
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let address = socket.local_addr().unwrap();
+    std::mem::forget(socket);
+    address
+}
+
 struct Running {
     id: u64,
     consensus: Consensus,
@@ -164,9 +177,8 @@ impl Running {
         members: PublicKeys,
         settings: Settings,
     ) -> Self {
-        let listener =
-            tokio::net::TcpListener::bind(address.unwrap_or("127.0.0.1:0".parse().unwrap())).await.unwrap();
-        let address = listener.local_addr().unwrap();
+        let address = address.unwrap_or_else(reserve_address);
+        let listener = tokio::net::TcpListener::bind(address).await.unwrap();
         let identity = Identity {
             node_id: NodeId(id),
             cluster_id: CLUSTER.into(),
@@ -271,9 +283,7 @@ async fn admit(through: &Running, address: SocketAddr, key: &KeyPair) -> NodeId 
 /// Admits a node, starts it with its new id, and waits until it has caught up and the voters are
 /// final.
 async fn join(ca: &Ca, through: &Running, dir: &Path) -> Running {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    drop(listener);
+    let address = reserve_address();
     let id = admit(through, address, &ca.key(dir)).await;
     let members = through.consensus.known_members().into_iter();
     let members = members.map(|member| (NodeId(member.node_id), member.public_key)).collect();
