@@ -85,10 +85,7 @@ impl Fault {
     /// Injects the fault, ends it again, and waits until the cluster works. Observes the floating
     /// IPs before and after the fault.
     pub fn run(&self, experiment: &mut Experiment) {
-        // The previous release can't read a config with floating IPs.
-        if !self.requires.contains(&Requirement::BuildBefore) {
-            experiment.add_floating_ips();
-        }
+        experiment.add_floating_ips();
         (self.inject)(experiment);
         experiment.wait_for_writes();
     }
