@@ -125,19 +125,21 @@ fn an_upstream_may_have_no_endpoint_or_a_single_one() {
 #[test]
 fn least_requests_balances_the_requests_in_flight_by_weight() {
     let upstream = upstream("least_requests", &[1, 1, 1]);
-    let held: Vec<Load> = (0..300)
-        .map(|_| {
-            Load::begin(
-                &upstream.spec.balance,
-                Choice::with_affinity(&upstream, Affinity::default()).pick().unwrap().endpoint,
-            )
-        })
-        .collect();
     let in_flight = || {
         let all = upstream.endpoints.all().iter();
         all.map(|endpoint| endpoint.state.load.in_flight.load(Relaxed)).collect::<Vec<_>>()
     };
-    assert!(in_flight().iter().all(|count| (98..=102).contains(count)), "{:?}", in_flight());
+    let held: Vec<Load> = (0..300)
+        .map(|_| {
+            let picked = Choice::with_affinity(&upstream, Affinity::default()).pick().unwrap();
+            let (endpoint, mut others) = (picked.endpoint, in_flight());
+            let own = others.remove(index_of(&upstream, picked));
+            assert!(others.iter().any(|other| *other >= own), "the busiest is picked: {own}, {others:?}");
+            Load::begin(&upstream.spec.balance, endpoint)
+        })
+        .collect();
+    // An endpoint falls behind while it is not among the two random candidates.
+    assert!(in_flight().iter().all(|count| (96..=102).contains(count)), "{:?}", in_flight());
     drop(held);
     assert_eq!(in_flight(), [0, 0, 0]);
     let two = self::upstream("least_requests", &[1, 3]);
