@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use phalanx_tests::invariant::Impairment;
+use phalanx_tests::{invariant::Impairment, until};
 
 use super::{Fault, Requirement};
 use crate::{
@@ -96,12 +96,15 @@ fn make_adjustable(experiment: &mut Experiment) -> [usize; 2] {
         }
         experiment.restart_node(index);
     }
-    // The first of the two nodes should lead again.
-    let _ = experiment.nodes.admin(indexes[1]).ask(
-        "POST",
-        "/v1/cluster/transfer",
-        &serde_json::json!({"to": experiment.nodes.admin(indexes[0]).id()}),
-    );
+    let to = serde_json::json!({"to": experiment.nodes.admin(indexes[0]).id()});
+    until("the first of the two nodes leads again", || {
+        let leader = experiment.nodes.leader();
+        if leader != indexes[0] {
+            // The leader refuses this until the node has caught up.
+            let _ = experiment.nodes.admin(leader).ask("POST", "/v1/cluster/transfer", &to);
+        }
+        (leader == indexes[0]).then_some(())
+    });
     experiment.wait_for_writes();
     experiment.restart_measurements();
     indexes
