@@ -5,8 +5,8 @@ two minutes, but at least four rounds. Each has a change with a guard, a restart
 changes without a guard. Nodes 1 and 2 never restart, so only they are measured.
 
 The result compares the last quarter of the run with the second. The run fails if a request fails
-outside a restart of its node, or if a guard decides wrongly. A ratio above its limit is only reported,
-because the nodes of a short run are still warming up.
+outside a restart of its node, or if a guard decides wrongly. A run of at least two hours also fails if a
+ratio is above its limit. In a shorter run, the nodes are still warming up.
 """
 import collections
 import contextlib
@@ -31,6 +31,7 @@ from .features import ORDER, OTHER_POLICIES, POLICIES, SCHEMA, limit
 from .waf import SAMPLE_CRS
 
 GROWTH_MAX = 1.05
+FULL_RUN_S = 7200
 ROUND_S = 120
 # Not a divisor of a second, so that samples fall on all phases of the batches of requests.
 SAMPLE_INTERVAL_S = 0.173
@@ -61,7 +62,7 @@ CURL_REPORT = "%{stderr}%{exitcode} %{http_code} %{http_version} %{url_effective
 
 
 def add_options(parser):
-    add_size(parser, "--seconds", 7200, 0, "duration; four rounds need about 120")
+    add_size(parser, "--seconds", FULL_RUN_S, 0, "duration; four rounds need about 120")
     add_size(parser, "--rate", 1500, 1, "requests per second on short connections, for all nodes together")
     parser.add_argument("--crs", default=SAMPLE_CRS, metavar="FOLDER",
                         help="a release of the OWASP Core Rule Set (default: a small sample)")
@@ -186,7 +187,7 @@ class Operator:
         return verdict
 
     def guard_harmless(self):
-        if self.guard("harmless", {"changed": self._changed_route()}, "10s") == "reverted":
+        if self.guard("harmless", {"changed": self._changed_route()}, "10s") != "passed":
             self.done["wrong verdicts"] += 1
 
     def guard_harmful(self):
@@ -224,15 +225,17 @@ def measure(node):
 
 
 def print_growth(samples):
-    """`samples` has the measurements of all steady nodes, at equal intervals."""
+    """`samples` has the measurements of all steady nodes, at equal intervals. Returns the highest ratio."""
     print_heading("mean", "second quarter", "last quarter", "ratio", f"at most {GROWTH_MAX}")
-    quarter = len(samples) // 4
+    quarter, ratios = len(samples) // 4, []
     for index, usage in enumerate(samples[0]):
         for name in usage:
             second, last = (statistics.mean(sample[index][name] for sample in part)
                             for part in (samples[quarter:2 * quarter], samples[-quarter:]))
             print_row(f"node {index + 1}: {name}", f"{second:.1f}", f"{last:.1f}", f"{last / second:.3f}",
                       "yes" if last <= second * GROWTH_MAX else "NO")
+            ratios.append(last / second)
+    return max(ratios)
 
 
 def total(traffic, name):
@@ -274,9 +277,10 @@ def soak(options):
         show(what, f"{count:,}")
     show("failed requests to the node that restarts, during its restarts", f"{total(traffic, 'excused'):,}")
     show("all other failed requests", f"{total(traffic, 'failed'):,}")
-    print_growth(samples)
+    growth = print_growth(samples)
     check(not total(traffic, "failed"), "requests have failed")
     check(not operator.done["wrong verdicts"], "a guard has decided wrongly")
+    check(options.seconds < FULL_RUN_S or growth <= GROWTH_MAX, "memory or descriptors have grown")
 
 
 PARTS = [soak]
