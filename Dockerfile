@@ -7,7 +7,7 @@ RUN mkdir -p /out/data /out/shared && cp /etc/ssl/certs/ca-certificates.crt /out
     && cargo xtask dist programs --no-pgo --output /out
 
 FROM scratch
-COPY --from=build /out/gwnode /out/gwctl /out/THIRD-PARTY-LICENSES /
+COPY --from=build /out/gwnode /out/gwctl /out/LICENSE /out/THIRD-PARTY-LICENSES /
 # The authorities that the node trusts for targets, identity providers and Let's Encrypt.
 COPY --from=build /out/ca-certificates.crt /etc/ssl/certs/
 # New volumes inherit the owner of these folders.

@@ -20,7 +20,6 @@ pub(super) fn build(sh: &Shell, folder: &Path) -> Result<()> {
     let name = format!("gwctl-{VERSION}-{OS}-{ARCH}");
     let staging = sh.create_dir(work.join(&name))?;
     sh.copy_file(work.join("dist/gwctl"), &staging)?;
-    sh.copy_file("LICENSE", &staging)?;
     licenses::write(sh, &staging)?;
     cmd!(sh, "{staging}/gwctl --version").run()?;
 

@@ -17,7 +17,7 @@ const PREFIXES: [&str; 5] = ["LICENSE", "LICENCE", "COPYING", "COPYRIGHT", "NOTI
 const INTRODUCTION: &str = "\
 Third-party software in gwnode and gwctl
 
-The static binaries contain the GNU C Library (glibc), which is licensed under the GNU Lesser General
+The binaries for Linux contain the GNU C Library (glibc), which is licensed under the GNU Lesser General
 Public License, version 2.1 or later: https://www.gnu.org/licenses/old-licenses/lgpl-2.1.html
 Its source is at https://sourceware.org/glibc/. To relink the binaries with another or a modified
 glibc, install that glibc, and run `cargo xtask dist programs --no-pgo` in the source of Phalanx.
@@ -26,8 +26,9 @@ The binaries also contain Rust's standard library (MIT OR Apache-2.0) and the cr
 follows the crates to which it applies.
 ";
 
-/// Writes the file `THIRD-PARTY-LICENSES` into `folder`.
+/// Writes the files `LICENSE` and `THIRD-PARTY-LICENSES` into `folder`.
 pub(super) fn write(sh: &Shell, folder: &Path) -> Result<()> {
+    sh.copy_file("LICENSE", folder)?;
     let linked = sbom::list_linked_crates(sh)?;
     let host = programs::read_rustc_property(sh, "host")?;
     let metadata = cmd!(sh, "cargo metadata --locked --format-version 1 --filter-platform {host}").read()?;

@@ -36,7 +36,6 @@ pub(super) fn build(sh: &Shell, folder: &Path, dist: &Path) -> Result<()> {
         "deploy/phalanx-announcer.service",
         "deploy/packages/settings.toml",
         "deploy/packages/announcer.env",
-        "LICENSE",
     ] {
         sh.copy_file(file, &staging)?;
     }
