@@ -222,7 +222,7 @@ impl Limiter {
         now_us: u64,
         wake_pusher: &mut bool,
     ) -> Decision {
-        let (now, table) = (Tick::at(now_us), &self.counters().table);
+        let table = &self.counters().table;
         let Some(index) = self.slot_index(key, rule, now_us) else {
             return self.acquire_without_slot(key, rule, cost, now_us);
         };
@@ -239,7 +239,7 @@ impl Limiter {
         };
         let admitted = before.admitted + cost;
         if before.admitted == slot.pushed.load(Relaxed) {
-            slot.admitted_at.store(now.0, Relaxed);
+            slot.admitted_at.store(pusher::burst_start(cost, now_us).0, Relaxed);
         }
         *wake_pusher |= self.queue_push_if_due(index, slot, admitted);
         let remaining = ceiling - admitted;

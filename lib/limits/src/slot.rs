@@ -62,7 +62,8 @@ pub(crate) struct Slot {
     pub(crate) pushed: AtomicU32,
     /// The count at which the next push is due.
     pub(crate) push_threshold: AtomicU32,
-    /// When the oldest unpushed request was admitted. For a small limit: the last request.
+    /// When the oldest unpushed request was admitted, or earlier if its cost is high. For a small limit:
+    /// when the last request was admitted.
     pub(crate) admitted_at: AtomicU32,
     /// The index of the sync block with the reports of the peers, or 0 if the key has none.
     pub(crate) block: AtomicU32,

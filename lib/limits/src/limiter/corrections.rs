@@ -2,7 +2,7 @@
 
 use std::{num::NonZeroU64, sync::atomic::Ordering::Relaxed};
 
-use super::Limiter;
+use super::{Limiter, pusher::burst_start};
 use crate::{Rule, Scope, slot::TRACKED, time::Tick};
 
 impl Limiter {
@@ -21,8 +21,10 @@ impl Limiter {
             (0..cost.min(Rule::SMALL_LIMIT_MAX)).for_each(|_| table.log(index).add(now_us, now_us));
         }
         let before = slot.add(cost);
-        if rule.is_small() || before.admitted == slot.pushed.load(Relaxed) {
+        if rule.is_small() {
             slot.admitted_at.store(Tick::at(now_us).0, Relaxed);
+        } else if before.admitted == slot.pushed.load(Relaxed) {
+            slot.admitted_at.store(burst_start(cost, now_us).0, Relaxed);
         }
         *wake_pusher |= self.queue_push_if_due(index, slot, before.admitted.saturating_add(cost));
     }

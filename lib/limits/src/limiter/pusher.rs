@@ -467,6 +467,14 @@ impl Pusher {
     }
 }
 
+/// Returns the time from which a push computes the request rate, if its first request has this cost.
+///
+/// One request is no burst, whatever it costs. Peers would expect many more, and refuse their own
+/// requests. So a high cost is spread over the interval of a regular measurement.
+pub(super) fn burst_start(cost: u32, now_us: u64) -> Tick {
+    Tick::at(if cost < RATE_REQUESTS_MIN { now_us } else { now_us.saturating_sub(RATE_INTERVAL_US) })
+}
+
 /// True if `at_us` has been reached, or if it lies more than `interval_us` in the future because
 /// the clock was set back.
 fn is_due(at_us: u64, interval_us: u64, now_us: u64) -> bool {

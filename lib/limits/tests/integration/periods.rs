@@ -36,6 +36,27 @@ fn a_period_does_not_slide_and_a_higher_limit_continues_with_its_count() {
 }
 
 #[test]
+fn one_high_cost_at_a_peer_does_not_take_the_rest_of_the_quota() {
+    for (is_charged_later, delay_us) in [(false, 1_000), (false, 10_000), (true, 1_000), (false, 30_000)] {
+        let ((first, mut sender), (second, mut receiver)) = (limiter(), limiter());
+        let quota = rule(8_000, PERIOD);
+        if is_charged_later {
+            first.charge(KEY, quota, 800, NOW_US, &mut false);
+        } else {
+            first.acquire(KEY, quota, 800, NOW_US, &mut false);
+        }
+        let mut records = Vec::new();
+        sender.poll(NOW_US + 100, |record| records.push(record));
+        assert_eq!(records.last().map(|record| record.current), Some(800));
+        for record in &records {
+            receiver.receive(1, record, NOW_US + 500);
+        }
+        let decision = second.acquire(KEY, quota, 800, NOW_US + delay_us, &mut false);
+        assert!(matches!(decision, Decision::Admit { .. }), "after {delay_us} µs: {decision:?}");
+    }
+}
+
+#[test]
 fn a_reset_clears_all_counts_and_late_records_do_not_bring_them_back() {
     let (limiter, mut pusher) = limiter();
     pusher.receive(1, &report(PERIOD, 4), NOW_US);
