@@ -118,7 +118,7 @@ mod tests {
 
     use super::*;
 
-    /// The table is that of the whole machine, where other addresses may use the same port. So each
+    /// The table covers the whole machine, where other addresses may use the same port. So each
     /// test listens at an address of its own, and looks only at that one.
     fn listen(own: u8) -> (TcpListener, SocketAddr) {
         let listener = TcpListener::bind(SocketAddr::from(([127, 0, 71, own], 0))).unwrap();
