@@ -11,16 +11,29 @@ const DAY_S: i64 = 24 * HOUR_S;
 /// The paths of a daily quota, and of a daily rate limit.
 const PATHS: [&str; 2] = ["/quota", "/rate"];
 
-/// Applies both limits, and one for each node. Returns the API keys of two consumers.
-fn apply_limits(cluster: &Cluster) -> [String; 2] {
+/// Returns the seconds since midnight UTC.
+fn time_of_day_s() -> i64 {
+    let now = UNIX_EPOCH.elapsed().expect("the clock is after 1970");
+    i64::try_from(now.as_secs()).expect("the seconds fit") % DAY_S
+}
+
+/// Returns a time zone whose day does not end within 12 hours. Kamchatka is always at UTC+12.
+fn zone_far_from_midnight() -> &'static str {
+    if time_of_day_s() < 12 * HOUR_S { "UTC" } else { "Asia/Kamchatka" }
+}
+
+/// Applies both limits, and one for each node. The quota counts the days of `time_zone`.
+/// Returns the API keys of two consumers.
+fn apply_limits(cluster: &Cluster, time_zone: &str) -> [String; 2] {
     let limit = json!({"requests": LIMIT, "per": "day"});
+    let quota = json!({"requests": LIMIT, "per": "day", "time_zone": time_zone});
     let route = |name: &str| json!({"match": [{"path": {"exact": format!("/{name}")}}], "policies": ["keys", name], "respond": {"status": 200}});
     let document = json!({
         "version": 1,
         "consumers": {"acme": {}, "shop": {}},
         "policies": {
             "keys": {"type": "api-key", "in": {"header": "x-api-key"}},
-            "quota": {"type": "quota", "by": "consumer", "limit": limit},
+            "quota": {"type": "quota", "by": "consumer", "limit": quota},
             "rate": {"type": "rate-limit", "by": "consumer", "limit": limit},
             "local": {"type": "rate-limit", "by": "consumer", "scope": "node", "limit": limit},
         },
@@ -94,15 +107,14 @@ fn no_wrong_clock_changes_the_usage_and_the_next_period_shows_it() {
     let dir = tempfile::tempdir().unwrap();
     let (preload, mut cluster) = (Preload::build(dir.path()), Cluster::form(3));
     // For all nodes it is 16:00 UTC.
-    let now_s = i64::try_from(UNIX_EPOCH.elapsed().unwrap().as_secs()).unwrap();
-    let right_s = (16 * HOUR_S - now_s).rem_euclid(DAY_S);
+    let right_s = (16 * HOUR_S - time_of_day_s()).rem_euclid(DAY_S);
     for node in &mut cluster.nodes {
         node.kill();
         preload.load(node, right_s);
     }
     cluster.nodes.iter_mut().for_each(|node| node.start());
     wait_until_ready(&cluster);
-    let [key, _] = apply_limits(&cluster);
+    let [key, _] = apply_limits(&cluster, "UTC");
     let (clients, leader) = (PATHS.map(|path| (path, key.as_str())), cluster.leader());
     let follower = cluster.others(leader)[0];
     clients.iter().for_each(|client| use_up(&cluster, follower, *client, 10));
@@ -145,7 +157,7 @@ fn a_single_node_has_its_counts_again_once_its_clock_is_right() {
     preload.load(&mut cluster.nodes[0], 0);
     cluster.nodes[0].start();
     wait_until_ready(&cluster);
-    let [key, _] = apply_limits(&cluster);
+    let [key, _] = apply_limits(&cluster, zone_far_from_midnight());
     let clients = PATHS.map(|path| (path, key.as_str()));
     clients.iter().for_each(|client| assert_eq!(admits(&cluster, 0, *client, 2 * LIMIT), LIMIT));
     for ahead_s in [400 * DAY_S, -3 * DAY_S] {
@@ -164,7 +176,7 @@ fn a_single_node_has_its_counts_again_once_its_clock_is_right() {
 #[test]
 fn long_rate_limits_survive_restarts() {
     let mut cluster = Cluster::form(3);
-    let [key, _] = apply_limits(&cluster);
+    let [key, _] = apply_limits(&cluster, zone_far_from_midnight());
     wait_until_ready(&cluster);
     let (shared, local) = (("/rate", key.as_str()), ("/local", key.as_str()));
     (0..3).for_each(|index| use_up(&cluster, index, shared, 5));
@@ -189,7 +201,7 @@ fn long_rate_limits_survive_restarts() {
 #[test]
 fn every_node_finds_the_limits_of_a_consumer_that_only_one_node_has_served() {
     let cluster = Cluster::form(3);
-    let [acme, _] = apply_limits(&cluster);
+    let [acme, _] = apply_limits(&cluster, zone_far_from_midnight());
     wait_until_ready(&cluster);
     use_up(&cluster, 0, (PATHS[1], &acme), 20);
     until("another node shows the consumer", || {
@@ -201,7 +213,7 @@ fn every_node_finds_the_limits_of_a_consumer_that_only_one_node_has_served() {
 #[test]
 fn a_reset_applies_to_one_consumer_on_all_nodes_and_is_not_undone() {
     let mut cluster = Cluster::form(3);
-    let [acme, shop] = apply_limits(&cluster);
+    let [acme, shop] = apply_limits(&cluster, zone_far_from_midnight());
     wait_until_ready(&cluster);
     let socket = cluster.admin(1).socket().to_str().expect("the path is UTF-8").to_owned();
     for (path, command) in PATHS.into_iter().zip(["usage", "limits"]) {
