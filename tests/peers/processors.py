@@ -34,6 +34,9 @@ from processor_cases import ANY, CASES, MAX_BYTES, SILENCE
 IGNORED = ["* via", "* server", "* x-envoy-external-address", "target x-forwarded-host", "client cache-control",
            "client content-length", "client transfer-encoding", "target content-length", "target transfer-encoding",
            "target accept-encoding"]
+# Envoy closes the connection if it responds before the request's body has arrived, and `http.client`
+# sends the body in a write of its own. Phalanx drains a small body, and keeps the connection.
+IGNORED += ["client connection"]
 # Only the presence of these headers is compared. Envoy replaces a loopback address.
 VARIABLE = ["x-request-id", "x-forwarded-for", "date"]
 
