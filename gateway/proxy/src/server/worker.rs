@@ -14,6 +14,7 @@ use std::{
     time::Duration,
 };
 
+use base::log_limit::LogLimit;
 use futures::{FutureExt, future::OptionFuture};
 use gateway_core::{
     client::{connection::Connection, proxy_protocol},
@@ -51,6 +52,8 @@ const TICKS_PER_SWEEP: u32 = 10;
 const EVENT_INTERVAL: u32 = 61;
 /// The backoff after a connection could not be accepted, for example for lack of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+/// The minimum time between two warnings that `connections_max` is reached.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// State that all workers share.
 #[derive(Debug, Clone)]
@@ -85,6 +88,18 @@ impl Phase {
     /// True if the worker accepts no more connections.
     fn is_ending(self) -> bool {
         matches!(self, Self::Drain | Self::Stop)
+    }
+}
+
+/// Warns regularly that the node closes new connections.
+fn warn_about_refused_connections(connections_max: usize) {
+    static LIMIT: LogLimit = LogLimit::new(1, WARNING_INTERVAL);
+    if LIMIT.admit() {
+        tracing::warn!(
+            connections_max,
+            "new connections are closed, because the node has reached connections_max or its limit of open \
+             files. Raise the limit, or add nodes"
+        );
     }
 }
 
@@ -134,6 +149,7 @@ impl Worker {
             self.shared.connections.fetch_sub(1, Relaxed);
             self.services.metrics.connections_refused.add(1);
             self.services.metrics.count_limit(Limit::Connections);
+            warn_about_refused_connections(limits.connections_max);
             return;
         }
         let number = self.accepted.get();
