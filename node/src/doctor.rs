@@ -19,6 +19,7 @@ mod members;
 mod names;
 mod outages;
 mod providers;
+mod refusals;
 mod registries;
 mod revisions;
 mod routes;
@@ -49,7 +50,7 @@ pub(crate) use self::{
     routes::{Accept, percent},
     sinks::FailingWebhooks,
 };
-use self::{config::Lag, disk::SyncWindow, outages::Outages, routes::Incidents};
+use self::{config::Lag, disk::SyncWindow, outages::Outages, refusals::RecentClients, routes::Incidents};
 use crate::{
     cluster::{
         member::Member,
@@ -91,7 +92,7 @@ impl CheckContext<'_> {
 }
 
 /// All checks of a single node.
-const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 20] = [
+const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 22] = [
     members::check,
     members::check_voters,
     members::check_crash,
@@ -105,6 +106,8 @@ const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 20] = [
     targets::check,
     providers::check,
     registries::check,
+    refusals::check_routes,
+    refusals::check_connections,
     canaries::check,
     sinks::check,
     certificates::check,
@@ -149,6 +152,7 @@ pub(crate) struct Doctor {
     critical_gauge: IntGaugeVec,
     incidents: Mutex<Incidents>,
     outages: Mutex<Outages>,
+    recent_clients: Mutex<RecentClients>,
     /// When each current problem was first seen, in milliseconds since the Unix epoch.
     since_ms: Mutex<BTreeMap<(ProblemKind, String), u64>>,
     expiries: Mutex<Expiries>,
@@ -185,6 +189,7 @@ impl Doctor {
             )?,
             incidents: Mutex::default(),
             outages: Mutex::default(),
+            recent_clients: Mutex::default(),
             since_ms: Mutex::default(),
             expiries: Mutex::default(),
             lag: Mutex::default(),
@@ -276,6 +281,7 @@ pub(crate) async fn watch(doctor: Arc<Doctor>, node: Arc<Node>, member: Arc<Memb
         tokio::time::sleep(until_next_slice()).await;
         config::track_lag(&doctor, &node, member);
         outages::track(&doctor, &node, member);
+        refusals::track(&doctor, &node);
         ticks += 1;
         if ticks % TICKS == 0 {
             disk::advance_window(&doctor, member);

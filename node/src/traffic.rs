@@ -12,6 +12,7 @@ mod steps;
 mod store;
 
 use std::{
+    net::IpAddr,
     ops::{Range, RangeInclusive},
     path::Path,
     sync::{
@@ -217,6 +218,15 @@ impl Traffic {
         let now_s = clock::unix_s();
         let (counts, _) = self.sum(&(now_s.saturating_sub(MINUTE_S)..now_s + 1), Parts::default());
         counts.totals().stats.tally.requests
+    }
+
+    /// Returns the IPv4 address or the IPv6 network with the most sampled requests in the current
+    /// step. Never waits for the disk.
+    pub(crate) fn busiest_address(&self) -> Option<IpAddr> {
+        let current = self.current.lock();
+        let (busiest, _) = current.counts.sampled.addresses.top(1);
+        let (name, _) = busiest.first()?;
+        name.trim_end_matches("/64").parse().ok()
     }
 
     /// Ends the current step, and stores the minute if that has ended too.

@@ -10,9 +10,9 @@ use arc_swap::ArcSwap;
 use base::{clock, log_writer::LogWriter};
 use gateway_core::{
     message::error::Error,
-    observe::metrics::{Registry, counter, families, gauge},
+    observe::metrics::{Count, Metrics, Registry, counter, families, gauge},
     outside::HttpClient,
-    support::{memory::Memory, request_budget::RequestBudget},
+    support::{limits::Limit, memory::Memory, request_budget::RequestBudget},
     tls::tickets::Tickets,
 };
 use model::{
@@ -66,6 +66,15 @@ impl Installed {
     }
 }
 
+/// The numbers of client connections since the start of the data plane.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ConnectionCounts {
+    /// All connections that the listeners have accepted, including the refused ones.
+    pub accepted: u64,
+    /// The connections that were closed at once because of `connections_max`.
+    pub refused: u64,
+}
+
 /// A running data plane. Dropping it ends all connections at once; [`Gateway::drain`] ends them
 /// gracefully.
 #[derive(Debug)]
@@ -75,6 +84,7 @@ pub struct Gateway {
     plan: Arc<ArcSwap<Plan>>,
     installed: watch::Receiver<Installed>,
     sources: Arc<Sources>,
+    worker_metrics: Vec<Arc<Metrics>>,
     started_s: u64,
     /// Dropping this sender stops the threads that install configs and resolve DNS names.
     _running: watch::Sender<()>,
@@ -134,7 +144,8 @@ impl Gateway {
         register_request_memory(registry, server.shared.client.request_budget.clone())?;
         installer.spawn(config, ended)?;
         let started_s = clock::unix_s();
-        Ok(Self { server, settings, plan, installed, sources, started_s, _running: running })
+        let worker_metrics = counts.iter().map(|counts| counts.exchanges.clone()).collect();
+        Ok(Self { server, settings, plan, installed, sources, worker_metrics, started_s, _running: running })
     }
 
     /// Returns the address of the HTTP listener.
@@ -210,6 +221,13 @@ impl Gateway {
             all.insert(name.to_string(), PolicyCounts { admitted, refused, would_refuse, reasons });
         }
         all
+    }
+
+    /// Returns the numbers of client connections of all workers.
+    pub fn connection_counts(&self) -> ConnectionCounts {
+        let refused = Count::sum(&self.worker_metrics, |worker| worker.limit_count(Limit::Connections));
+        let accepted = Count::sum(&self.worker_metrics, |worker| &worker.connections_total);
+        ConnectionCounts { accepted, refused }
     }
 
     /// When the gateway was started, in seconds since the Unix epoch.

@@ -51,7 +51,7 @@ pub use upstream::{
     sources::{LookupFailure, NoInstance, Resolution, Source, SourceAnswers, Sources},
 };
 
-pub use gateway::{Gateway, Installed, trial};
+pub use gateway::{ConnectionCounts, Gateway, Installed, trial};
 pub use plan::{
     Plan,
     check::{check, check_applied},

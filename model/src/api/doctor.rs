@@ -70,6 +70,7 @@ problems! {
     ProviderDown "An identity provider can't be reached, or refuses the gateway.";
     RegistryDown "A registry can't be reached, hangs, refuses the node, or sends unreadable answers.";
     ErrorsUp "Errors, 4xx, redirects or slow responses have replaced the successful responses of routes.";
+    LimitRefuses "A limit refuses most requests of a route, or most new connections of a node.";
     CanaryFailed "The canary of a route was worse than its upstream, or was aborted.";
     CanaryWaits "A step of a canary has lasted three times as long as planned.";
     LimitsCutOff "The rate limits of another node do not arrive.";

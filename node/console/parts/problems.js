@@ -44,6 +44,8 @@ const TITLES = {
     `More ${SYMPTOMS[impact?.symptom ?? "errors"]} on ${
       routes.length === 1 ? `route ${routes[0]}` : plural(routes.length, "route")
     }`,
+  LimitRefuses: (policy) =>
+    policy ? `Policy ${policy} refuses most requests` : "A node refuses most new connections",
   CanaryFailed: (route) => `The canary of ${route} has failed`,
   CanaryWaits: (route) => `The canary of ${route} does not advance`,
   LimitsCutOff: (id) => `${nodeName(id)} does not share its rate limits`,

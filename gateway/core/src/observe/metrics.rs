@@ -129,6 +129,11 @@ impl Metrics {
         // A limit's discriminant is its index in `Limit::ALL`, which a test ensures.
         self.limits[limit as usize].add(1);
     }
+
+    /// Returns the counter of the clients that exceeded this limit.
+    pub fn limit_count(&self, limit: Limit) -> &Count {
+        &self.limits[limit as usize]
+    }
 }
 
 /// Returns the index in [`CLASSES`].

@@ -262,6 +262,7 @@ async fn connections_above_the_limit_are_closed() {
     assert_eq!(first.response().await.status, 200);
     assert_eq!(gateway.client().await.rest().await, "");
     wait_until(|| limit_count(&gateway, "connections_max") == 1.0).await;
+    assert_eq!(gateway.inner.connection_counts().refused, 1);
     first.write(GET).await;
     assert_eq!(first.response().await.status, 200);
 }

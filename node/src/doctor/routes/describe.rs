@@ -56,6 +56,8 @@ impl Incident {
         let explains = |problem: &&FoundProblem| {
             let is_new = problem.since_ms + WARNING_AGE_MAX_MS >= self.regression.since_s * 1_000;
             matches!(self.harm().symptom, Symptom::Errors | Symptom::Slow)
+                // The refusals of a limit are client errors, whatever their status.
+                && problem.problem != ProblemKind::LimitRefuses
                 && (problem.severity == Severity::Critical || is_new)
                 && self.row.routes.iter().all(|route| problem.routes.iter().any(|own| own.as_str() == route))
         };
