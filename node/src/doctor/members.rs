@@ -3,19 +3,21 @@
 use std::{sync::LazyLock, time::Duration};
 
 use model::{
-    NodeId,
+    Config, NodeId, Policy,
     api::{FoundProblem, ProblemKind},
     cluster,
 };
 use raft::Status;
 
-use super::{CheckContext, routes::LISTED_S};
+use super::{CheckContext, list_names, routes::LISTED_S};
 use crate::cluster::{
     member::Member,
     reachability::{DOWN_AFTER, Quorum, Reachability, SILENCE_MAX},
 };
 
 const RECOVERY_RECIPE: &str = "docs/recipes/recovery.md#quorum-is-lost";
+/// The types of the policies whose counts travel in datagrams.
+const LIMIT_TYPES: [&str; 3] = ["rate-limit", "quota", "concurrency"];
 /// A loss of the quorum is reported once it has lasted this long.
 const NO_QUORUM_AFTER: Duration = Duration::from_secs(5);
 /// Datagrams are blocked if none has arrived for longer. Tests shorten the time in debug builds.
@@ -46,8 +48,9 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     }
     let has_quorum = visit.has_quorum();
     let scaled_in = member.scaled_in(visit.node.settings.cluster_size);
+    let config = member.consensus.config().borrow().clone();
     for (id, node) in cluster.nodes.iter().filter(|(id, _)| **id != me && !scaled_in.contains(*id)) {
-        found.extend(diagnose(*id, node, reach(*id, DOWN_AFTER), silence(*id), has_quorum));
+        found.extend(diagnose(*id, node, reach(*id, DOWN_AFTER), silence(*id), has_quorum, &config));
     }
     found
 }
@@ -112,8 +115,50 @@ fn describe_lost_quorum(
             member.name_of(newest_survivor(member, status)),
         ),
     };
-    let clients = "not affected; each node serves its last config";
+    let config = member.consensus.config().borrow().clone();
+    let clients = describe_clients_without_quorum(&config);
     Some(FoundProblem::new(ProblemKind::NoQuorum, "cluster", what, clients, next).critical())
+}
+
+/// Returns the effect of a lost quorum on clients.
+fn describe_clients_without_quorum(config: &Config) -> String {
+    let served = "each node serves its last config, and limits are counted less exactly";
+    match name_denying_policies(config, |_| true) {
+        Some(policies) => format!("get 503 from {policies} on isolated nodes. Otherwise {served}"),
+        None => format!("are served; {served}"),
+    }
+}
+
+/// Returns the effect of blocked datagrams on clients. Policies for authentication need only a quorum.
+fn describe_clients_without_datagrams(config: &Config) -> String {
+    let inexact = "limits are counted less exactly, and may allow more requests than they should";
+    match name_denying_policies(config, |policy| LIMIT_TYPES.contains(&policy.kind.as_str())) {
+        Some(policies) => {
+            format!(
+                "get 503 from {policies} on nodes that hear no majority of the voters. Otherwise {inexact}"
+            )
+        }
+        None => format!("are served; {inexact}"),
+    }
+}
+
+/// Names the affected policies that refuse all requests on an isolated node. Returns `None` if there are
+/// none.
+fn name_denying_policies(config: &Config, is_affected: impl Fn(&Policy) -> bool) -> Option<String> {
+    let mut names = Vec::new();
+    for (name, entry) in config.policies.iter() {
+        let policy: &Policy = &entry.spec;
+        let denies = policy.body.get("on_partition").is_some_and(|value| *value == "deny");
+        if denies && !policy.is_shadow() && is_affected(policy) {
+            names.push(name.to_string());
+        }
+    }
+    let noun = match names.len() {
+        0 => return None,
+        1 => "policy",
+        _ => "policies",
+    };
+    Some(format!("{noun} {} (`on_partition: deny`)", list_names(&names)))
 }
 
 /// Returns the member with the highest revision among those that answer. A voter wins a tie, because
@@ -144,6 +189,7 @@ fn diagnose(
     reach: Reachability,
     silence: Duration,
     has_quorum: bool,
+    config: &Config,
 ) -> Option<FoundProblem> {
     let cluster::Node { name, address, .. } = node;
     if reach.replicates == Some(true) {
@@ -152,17 +198,22 @@ fn diagnose(
                 ProblemKind::LimitsCutOff,
                 id,
                 format!("no datagrams arrive from node {name}, mostly because UDP is blocked"),
-                "rate limits may allow more requests than they should",
+                describe_clients_without_datagrams(config),
                 format!("allow UDP from {address} to the peer port of this node"),
             )
         });
     }
+    let clients = if has_quorum {
+        "not affected if the load balancer leaves the node out, or its floating IPs have moved"
+    } else {
+        "must go to other nodes, by the load balancer or by floating IPs. These nodes have no quorum"
+    };
     reach.is_down().then(|| {
         FoundProblem::new(
             ProblemKind::NodeDown,
             id,
             format!("node {name} does not answer"),
-            "not affected if the load balancer leaves the node out, or its floating IPs have moved",
+            clients,
             format!("start the node at {address}{}", removal_advice(name, has_quorum)),
         )
         .critical()
@@ -171,7 +222,44 @@ fn diagnose(
 
 #[cfg(test)]
 mod tests {
+    use model::{Change, Kind, Name, Op, document};
+    use serde_json::{Value, json};
+
     use super::*;
+
+    fn config_with(policies: &[(&str, Value)]) -> Config {
+        let mut config = Config::default();
+        for (name, spec) in policies {
+            let name = Name::new(*name).unwrap();
+            let put = Op::Put { kind: Kind::Policy, name, doc: document::canonical(spec) };
+            config.apply(&Change { base: config.revision, ops: [put].into() });
+        }
+        config
+    }
+
+    #[test]
+    fn clients_are_served_unless_a_policy_denies() {
+        let config = config_with(&[
+            ("local", json!({"type": "rate-limit", "on_partition": "local"})),
+            ("trial", json!({"type": "quota", "on_partition": "deny", "shadow": true})),
+        ]);
+        for clients in [describe_clients_without_quorum(&config), describe_clients_without_datagrams(&config)]
+        {
+            assert!(clients.starts_with("are served") && clients.contains("less exactly"), "{clients}");
+        }
+    }
+
+    #[test]
+    fn denying_policies_are_named_and_only_limits_need_datagrams() {
+        let config = config_with(&[
+            ("keys", json!({"type": "api-key", "on_partition": "deny"})),
+            ("paid", json!({"type": "quota", "on_partition": "deny"})),
+        ]);
+        let clients = describe_clients_without_quorum(&config);
+        assert!(clients.starts_with("get 503 from policies keys, paid ("), "{clients}");
+        let clients = describe_clients_without_datagrams(&config);
+        assert!(clients.starts_with("get 503 from policy paid ("), "{clients}");
+    }
 
     #[test]
     fn a_removal_is_only_advised_with_a_quorum() {
@@ -193,7 +281,7 @@ mod tests {
         let problem = |silence_s, replicates| {
             let silence = Duration::from_secs(silence_s);
             let reach = Reachability { replicates, gossips: silence <= DOWN_AFTER };
-            diagnose(NodeId(2), &node, reach, silence, true).map(|found| found.problem)
+            diagnose(NodeId(2), &node, reach, silence, true, &Config::default()).map(|found| found.problem)
         };
         assert_eq!(problem(9, Some(false)), None);
         assert_eq!(problem(11, Some(true)), None);
