@@ -74,6 +74,7 @@ problems! {
     CanaryFailed "The canary of a route was worse than its upstream, or was aborted.";
     CanaryWaits "A step of a canary has lasted three times as long as planned.";
     LimitsCutOff "The rate limits of another node do not arrive.";
+    LimitKeysFull "Rate limits or quotas are counted less exactly, because the table of keys is full.";
     SinkBehind "A sink does not take its data, or not fast enough.";
     CertificateEnds "A certificate expires soon or has expired, or a host has lost its certificate.";
     FewVoters "The cluster has several nodes, but too few may vote to tolerate a failure.";

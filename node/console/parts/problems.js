@@ -49,6 +49,7 @@ const TITLES = {
   CanaryFailed: (route) => `The canary of ${route} has failed`,
   CanaryWaits: (route) => `The canary of ${route} does not advance`,
   LimitsCutOff: (id) => `${nodeName(id)} does not share its rate limits`,
+  LimitKeysFull: () => "The table of rate limit keys is full",
   SinkBehind: (name) => `Sink ${name} is behind`,
   CertificateEnds: (name) =>
     name ? `Certificate ${name} needs renewal` : "A node can't renew its certificate",
