@@ -373,7 +373,7 @@ impl Limiter {
             (self.equal_share(rule) - base / f64::from(self.nodes()), u32::MAX)
         } else {
             let share = self.compute_share(index, rule, (window, step), admitted, now);
-            let budget = self.budget(slot, rule, share, number, now);
+            let budget = self.budget(slot, share, number, now);
             (f64::from(admitted) + budget, self.push_threshold(slot, rule, share.remaining, admitted))
         };
         slot.ceiling.store(whole(ceiling), Relaxed);
@@ -384,9 +384,9 @@ impl Limiter {
     /// Returns how many more requests this node may admit in the epoch of the step `number`.
     ///
     /// Shares rest on estimates, which could refuse the end of a batch that is within the limit. So
-    /// for a time window, they apply only within two windows of a refusal.
-    fn budget(&self, slot: &Slot, rule: Rule, share: Share, number: u32, now: Tick) -> f64 {
-        if rule.period().is_none() && number.wrapping_sub(slot.refused_step.load(Relaxed)) > 2 * STEPS {
+    /// they apply only after a refusal: for two time windows, or for the rest of a calendar period.
+    fn budget(&self, slot: &Slot, share: Share, number: u32, now: Tick) -> f64 {
+        if number.wrapping_sub(slot.refused_step.load(Relaxed)) > 2 * STEPS {
             return share.reported_remaining;
         }
         let is_split = share.weight < 1.0 && share.remaining >= 1.0;

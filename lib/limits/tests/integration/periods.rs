@@ -57,6 +57,14 @@ fn one_high_cost_at_a_peer_does_not_take_the_rest_of_the_quota() {
 }
 
 #[test]
+fn the_last_requests_of_a_quota_pass_although_a_peer_was_busy() {
+    let (limiter, mut pusher) = limiter();
+    let busy = Record { admitted_rate: 100.0, request_rate: 100.0, ..report(PERIOD, 20) };
+    pusher.receive(1, &busy, NOW_US);
+    assert_eq!(admitted(&limiter, rule(30, PERIOD), NOW_US + 10_000, 20), 10);
+}
+
+#[test]
 fn a_reset_clears_all_counts_and_late_records_do_not_bring_them_back() {
     let (limiter, mut pusher) = limiter();
     pusher.receive(1, &report(PERIOD, 4), NOW_US);
