@@ -197,16 +197,6 @@ impl Limiter {
         f64::from(rule.limit()) * fraction
     }
 
-    /// Returns this node's equal share of a limit. It applies to keys that are not shared with
-    /// peers.
-    fn equal_share(&self, rule: Rule) -> f64 {
-        if rule.scope() == Scope::Node {
-            self.limit(rule)
-        } else {
-            self.limit(rule) / f64::from(self.nodes())
-        }
-    }
-
     /// Counts a request under `key` if the limit allows it. Most requests have a cost of 1.
     ///
     /// `key` is a digest of the limited client and the length of the window. It must be the same on
@@ -251,8 +241,7 @@ impl Limiter {
     /// Returns the time until `cost` fits into the limit if no other request comes first, in
     /// microseconds. All requests have expired after one window.
     fn wait_us(&self, index: u32, rule: Rule, cost: u32, now_us: u64) -> u64 {
-        let slot = self.counters().table.slot(index);
-        if rule.period().is_some() || slot.has_flag(UNSHARED) {
+        if rule.period().is_some() {
             return rule.remaining_us(now_us);
         }
         let starts_us: [u64; STEPS as usize] =
@@ -286,9 +275,9 @@ impl Limiter {
         Some(index)
     }
 
-    /// Decides by this node's equal share of the limit, because the table has no room for the key.
+    /// Decides by this node's own approximate count, because the table has no room for the key.
     fn acquire_without_slot(&self, key: NonZeroU64, rule: Rule, cost: u32, now_us: u64) -> Decision {
-        if self.counters().sketch.acquire(key.get(), rule, self.equal_share(rule), cost, now_us) {
+        if self.counters().sketch.acquire(key.get(), rule, self.limit(rule), cost, now_us) {
             return Decision::Admit { remaining: 0, refill_us: None, is_first: false };
         }
         Decision::Refuse { retry_after_us: rule.remaining_us(now_us) }
@@ -368,11 +357,10 @@ impl Limiter {
         } else {
             timelines.begin(window, step);
         }
+        let share = self.compute_share(index, rule, (window, step), admitted, now);
         let (ceiling, push_threshold) = if slot.has_flag(UNSHARED) {
-            let base = rule.period().map_or(0.0, |_| f64::from(slot.previous.load(Relaxed)));
-            (self.equal_share(rule) - base / f64::from(self.nodes()), u32::MAX)
+            (f64::from(admitted) + share.reported_remaining, u32::MAX)
         } else {
-            let share = self.compute_share(index, rule, (window, step), admitted, now);
             let budget = self.budget(slot, share, number, now);
             (f64::from(admitted) + budget, self.push_threshold(slot, rule, share.remaining, admitted))
         };

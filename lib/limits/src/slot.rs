@@ -16,7 +16,7 @@ use std::{
 use crate::{rule::Rule, time::Tick, timeline::STEPS};
 
 /// Flag: no sync block was free, so peers cannot learn about this key. For the rest of the window,
-/// this node uses its equal share of the limit.
+/// this node admits the whole limit, less the usage that it knows.
 pub(crate) const UNSHARED: u32 = 1 << 28;
 /// Flag: the slot waits for a push.
 pub(crate) const PUSH_PENDING: u32 = 1 << 29;

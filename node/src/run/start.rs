@@ -46,7 +46,7 @@ use crate::{
 };
 
 /// The maximum number of rate limit keys that nodes count together. For any other key, each node
-/// gets an equal part of the limit.
+/// admits the whole limit, less the usage that it knows.
 const SHARED_KEYS_MAX: usize = 8_192;
 
 /// Opens the storage. While the disk accepts no writes, a member serves clients from its last

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use base::random::mix_bits;
 
 use super::{Decision, Limiter};
-use crate::{Record, Rule, Scope, log::Log, slot::UNSHARED, time::Tick};
+use crate::{Record, Rule, Scope, log::Log, time::Tick};
 
 /// The maximum delay from [`Limiter::jitter_us`], in microseconds.
 const JITTER_US_MAX: u64 = 20_000;
@@ -25,7 +25,7 @@ impl Limiter {
     ) -> Decision {
         let table = &self.counters().table;
         let (slot, log) = (table.slot(index), table.log(index));
-        let limit = if slot.has_flag(UNSHARED) { self.equal_share(rule) } else { self.limit(rule) };
+        let limit = self.limit(rule);
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is not negative")]
         let limit = limit as u32;
         let window_us = rule.window_us();

@@ -156,8 +156,9 @@ fn concurrent_threads_stay_within_the_limit() {
 }
 
 #[test]
-fn keys_that_do_not_fit_into_the_table_are_limited_too() {
+fn keys_that_do_not_fit_into_the_table_get_the_whole_limit_and_no_more() {
     let (limiter, _pusher) = Limiter::new(Settings { keys: 8, shared_keys: 0, peers: 0, seed: 1 });
+    limiter.set_nodes(3, 1.0);
     let rule = Rule::new(10, 60_000).unwrap();
     // Each key uses up its limit, so that none can be evicted.
     for key in 1..=200_u64 {
@@ -267,22 +268,24 @@ fn decisions_and_pushes_continue_after_the_clock_is_set_back() {
 }
 
 #[test]
-fn keys_without_a_sync_block_get_an_equal_share_on_each_node() {
-    let (limiter, mut pusher) = Limiter::new(Settings { keys: 64, shared_keys: 1, peers: 3, seed: 1 });
-    limiter.set_nodes(4, 1.0);
-    let rule = Rule::new(100, 60_000).unwrap();
-    let admitted = |key: u64, pusher: &mut Pusher| {
-        let key = NonZeroU64::new(key).unwrap();
-        let acquire = |request: u64| {
-            let now_us = NOW_US + request * 10_000;
-            let is_admitted = is_admitted(&limiter, key, rule, now_us);
-            sent_records(pusher, now_us);
-            u32::from(is_admitted)
-        };
-        (0..200).map(acquire).sum::<u32>()
-    };
-    assert_eq!(admitted(1, &mut pusher), 100);
-    assert_eq!(admitted(2, &mut pusher), 25);
+fn keys_without_a_sync_block_get_the_whole_limit() {
+    for limit in [5, 100] {
+        let (limiter, mut pusher) = Limiter::new(Settings { keys: 64, shared_keys: 1, peers: 3, seed: 1 });
+        limiter.set_nodes(4, 1.0);
+        let rule = Rule::new(limit, 60_000).unwrap();
+        let mut now_us = NOW_US;
+        // The first key takes the only sync block.
+        for key in [1, 2] {
+            let key = NonZeroU64::new(key).unwrap();
+            let mut admitted = 0;
+            for _ in 0..200 {
+                now_us += 10_000;
+                admitted += u32::from(is_admitted(&limiter, key, rule, now_us));
+                sent_records(&mut pusher, now_us);
+            }
+            assert_eq!(admitted, limit, "key {key}");
+        }
+    }
 }
 
 #[test]

@@ -230,6 +230,6 @@ fn a_final_cost_counts_even_if_the_table_is_full() {
     }
     assert_eq!(admitted(&limiter, rule, NOW_US, 1), 1);
     assert!(limiter.periods().all(|known| known.key != KEY));
-    limiter.charge(KEY, rule, 900, NOW_US, &mut false);
+    limiter.charge(KEY, rule, 999, NOW_US, &mut false);
     assert_eq!(admitted(&limiter, rule, NOW_US, 1), 0);
 }
