@@ -3,16 +3,17 @@
 //!
 //! A member that cannot read a log entry cannot apply any further entries. So the leader refuses to
 //! use a level until all members support it. Everything up to version 0.2.0 has level 1.
+//! Level 2 adds `on_partition: local` to quotas.
 
 use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 
 /// The highest feature level of this build.
-pub const FEATURE_LEVEL: u32 = 1;
+pub const FEATURE_LEVEL: u32 = 2;
 
 /// The first version of each level.
-const FIRST_VERSIONS: [&str; FEATURE_LEVEL as usize] = ["0.1.0"];
+const FIRST_VERSIONS: [&str; FEATURE_LEVEL as usize] = ["0.1.0", "0.3.0"];
 /// The version of the later levels that tests simulate.
 const SIMULATED_VERSION: &str = "99.0.0";
 

@@ -22,7 +22,7 @@ pub(crate) struct Feature {
     effect: Option<&'static str>,
 }
 
-static FEATURES: [Feature; 3] = [
+static FEATURES: [Feature; 4] = [
     Feature {
         kind: Kind::Policy,
         field: &["type"],
@@ -43,6 +43,15 @@ static FEATURES: [Feature; 3] = [
         field: &["hedge", "floor"],
         is_used: |_| true,
         message: "was removed in version 0.2.0, with hedging after a percentile: remove this field",
+        effect: None,
+    },
+    // The policies read a stored `share` as `local`.
+    Feature {
+        kind: Kind::Policy,
+        field: &["on_partition"],
+        is_used: |value| *value == "share",
+        message: "the value share was removed in version 0.3.0: remove this field, so that a partitioned node \
+                  admits the rest of each limit (local), or write deny",
         effect: None,
     },
 ];
@@ -128,6 +137,17 @@ mod tests {
         let found = document::read_object(Kind::Policy, "p", &policy).unwrap_err().violations;
         assert_eq!((found.len(), found[0].path.as_str()), (1, "p.type"));
         assert!(is_policy_type("body-digest") && !is_policy_type("body-limit"));
+    }
+
+    #[test]
+    fn on_partition_share_is_refused_as_input_and_affects_nobody_if_stored() {
+        let policy = json!({"type": "concurrency", "limit": 1, "on_partition": "share"});
+        let found = document::read_object(Kind::Policy, "p", &policy).unwrap_err().violations;
+        assert_eq!((found.len(), found[0].path.as_str()), (1, "p.on_partition"));
+        assert!(found[0].message.contains("remove this field"), "{found:?}");
+
+        let name = Name::new("p").unwrap();
+        assert_eq!(find_stored(Kind::Policy, &name, &document::canonical(&policy)), None);
     }
 
     #[test]

@@ -61,11 +61,11 @@ impl Limits {
 }
 
 fn format_usage(used: &LimitReport, names: &NodeNames) -> String {
-    const ONLY_A_PART: &str = "so it can use only a part of each limit";
+    const CONSEQUENCE: &str = "so requests at the unreachable nodes are not counted";
     let node = names.name(used.node_id);
     let sharing = match (used.partitioned, used.nodes) {
-        (true, 1) => format!("node {node} reaches no other node, {ONLY_A_PART}"),
-        (true, nodes) => format!("node {node} reaches only {} other nodes, {ONLY_A_PART}", nodes - 1),
+        (true, 1) => format!("node {node} reaches no other node, {CONSEQUENCE}"),
+        (true, nodes) => format!("node {node} reaches only {} other nodes, {CONSEQUENCE}", nodes - 1),
         (false, 1) => format!("node {node} shares limits with no other node"),
         (false, nodes) => format!("{nodes} nodes share the limits"),
     };

@@ -58,7 +58,7 @@ impl ConcurrencyLimit {
     }
 
     fn unpack(word: u32) -> Option<Self> {
-        let scopes = [Scope::Cluster, Scope::Reachable, Scope::Node];
+        let scopes = [Scope::Cluster, Scope::Node];
         Self::new(word >> 2, scopes.into_iter().find(|scope| *scope as u32 == word & 3)?)
     }
 }
@@ -143,7 +143,7 @@ impl Gauges {
                 slot.limit.store(limit.pack(), Relaxed);
                 let initial_share = match limit.scope {
                     Scope::Node => limit.limit,
-                    Scope::Cluster | Scope::Reachable => limit.limit.div_ceil(FIRST_DIVISOR),
+                    Scope::Cluster => limit.limit.div_ceil(FIRST_DIVISOR),
                 };
                 // If the limit of a known key changes, it cannot rise until the pusher has computed
                 // the new share.

@@ -11,7 +11,7 @@ use std::{
     sync::{
         Arc, OnceLock,
         atomic::{
-            AtomicU32, AtomicU64,
+            AtomicBool, AtomicU32, AtomicU64,
             Ordering::{AcqRel, Acquire, Relaxed, Release},
         },
     },
@@ -86,8 +86,8 @@ pub struct Limiter {
     counters: OnceLock<Counters>,
     /// The number of nodes that share the limits, including this node.
     nodes: AtomicU32,
-    /// The fraction of each limit that these nodes may use together, as the bits of an `f32`.
-    fraction: AtomicU32,
+    /// True if these nodes have no majority of the voters.
+    is_isolated: AtomicBool,
     /// How often each key was reset, if at all. Requests don't read this. The pusher clears the
     /// counts of a key before it changes the number.
     pub(crate) resets: Mutex<HashMap<NonZeroU64, Resets>>,
@@ -138,7 +138,7 @@ impl Limiter {
             settings,
             counters: OnceLock::new(),
             nodes: AtomicU32::new(1),
-            fraction: AtomicU32::new(1.0_f32.to_bits()),
+            is_isolated: AtomicBool::new(false),
             resets: Mutex::default(),
             last_reset_us: AtomicU64::new(0),
             escrow: Mutex::default(),
@@ -147,18 +147,17 @@ impl Limiter {
         (limiter, pusher)
     }
 
-    /// Sets how many nodes share the limits (including this node), and which fraction of each limit
-    /// they may use together, from 0 to 1.
-    pub fn set_nodes(&self, nodes: u32, fraction: f32) {
+    /// Sets how many nodes share the limits (including this node), and whether they lack a majority
+    /// of the voters.
+    pub fn set_nodes(&self, nodes: u32, is_isolated: bool) {
         self.nodes.store(nodes.max(1), Relaxed);
-        let fraction = if fraction.is_nan() { 0.0 } else { fraction.clamp(0.0, 1.0) };
-        self.fraction.store(fraction.to_bits(), Relaxed);
+        self.is_isolated.store(is_isolated, Relaxed);
     }
 
-    /// True if these nodes may use only a fraction of each limit, because they reach too few
-    /// members.
+    /// True if this node reaches no majority of the voters. The limiter's decisions don't depend on
+    /// this.
     pub fn is_isolated(&self) -> bool {
-        self.fraction() < 1.0
+        self.is_isolated.load(Relaxed)
     }
 
     /// Returns the counters, and allocates them on first use.
@@ -185,16 +184,6 @@ impl Limiter {
     /// Returns how often a key was reset, as last passed to [`Pusher::set_resets`].
     pub fn resets(&self, key: NonZeroU64) -> u32 {
         self.resets.lock().get(&key).map_or(0, |resets| resets.count)
-    }
-
-    fn fraction(&self) -> f64 {
-        f32::from_bits(self.fraction.load(Relaxed)).into()
-    }
-
-    /// Returns how much the reachable nodes may admit together.
-    pub(crate) fn limit(&self, rule: Rule) -> f64 {
-        let fraction = if rule.scope() == Scope::Cluster { self.fraction() } else { 1.0 };
-        f64::from(rule.limit()) * fraction
     }
 
     /// Counts a request under `key` if the limit allows it. Most requests have a cost of 1.
@@ -257,7 +246,7 @@ impl Limiter {
         let (table, (window, step)) = (&self.counters().table, rule.window(at_us));
         if rule.is_small() {
             let used = table.log(index).read(at_us).count_after(at_us.saturating_sub(rule.window_us()));
-            return self.limit(rule) - f64::from(used);
+            return f64::from(rule.limit()) - f64::from(used);
         }
         let (admitted, _) = table.slot(index).counts(window);
         self.compute_share(index, rule, (window, step), admitted, Tick::at(at_us)).reported_remaining
@@ -277,7 +266,7 @@ impl Limiter {
 
     /// Decides by this node's own approximate count, because the table has no room for the key.
     fn acquire_without_slot(&self, key: NonZeroU64, rule: Rule, cost: u32, now_us: u64) -> Decision {
-        if self.counters().sketch.acquire(key.get(), rule, self.limit(rule), cost, now_us) {
+        if self.counters().sketch.acquire(key.get(), rule, f64::from(rule.limit()), cost, now_us) {
             return Decision::Admit { remaining: 0, refill_us: None, is_first: false };
         }
         Decision::Refuse { retry_after_us: rule.remaining_us(now_us) }
@@ -402,19 +391,8 @@ impl Limiter {
             Some(_) => f64::from(slot.previous.load(Relaxed)),
             None => unexpired(timeline, slot.counts(window).1.into(), step),
         };
-        // An isolated group of nodes gets its fraction of the quota that the other nodes have not
-        // used.
-        let others =
-            || earlier + blocks.peer_reports(block, window, now).map(|peer| peer.current).sum::<f64>();
-        let limit = match rule.period() {
-            Some(_) if self.is_isolated() => {
-                let others = others();
-                others + (f64::from(rule.limit()) - others).max(0.0) * self.fraction()
-            }
-            _ => self.limit(rule),
-        };
         let state = KeyState {
-            limit,
+            limit: rule.limit().into(),
             step,
             used: f64::from(admitted) + earlier,
             admitted_rate: f64::from(blocks.local(block).admitted_rate()) / 1e6,
@@ -446,7 +424,7 @@ impl Limiter {
         let nodes = self.nodes();
         nodes > FEW_NODES_MAX
             && !rule.is_small()
-            && remaining >= (FAR_BELOW_REMAINING * self.limit(rule)).max(2.0 * f64::from(nodes))
+            && remaining >= (FAR_BELOW_REMAINING * f64::from(rule.limit())).max(2.0 * f64::from(nodes))
     }
 
     /// Returns a number from 0 to 1 that differs in each epoch. It rounds fractions of requests up

@@ -6,11 +6,10 @@ use crate::timeline::STEPS;
 /// Which nodes share a limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Scope {
-    /// All members of the cluster together. A partitioned minority gets only its fraction.
+    /// All nodes that reach each other. Each side of a partition has the whole limit, less the usage
+    /// that it knows.
     #[default]
     Cluster,
-    /// All nodes that reach each other. A partitioned group has the full limit for itself.
-    Reachable,
     /// Each node has the full limit for itself.
     Node,
 }
@@ -161,7 +160,6 @@ impl Rule {
     pub(crate) fn pack(self) -> [u32; 2] {
         let (limit_bit, span_bit, span) = match (self.span, self.scope) {
             (Span::Window(window_ms), Scope::Cluster) => (0, 0, window_ms),
-            (Span::Window(window_ms), Scope::Reachable) => (SCOPE_BIT_OF_LIMIT, 0, window_ms),
             (Span::Window(window_ms), Scope::Node) => (0, SCOPE_BIT_OF_WINDOW, window_ms),
             (Span::Period(number), _) => (SCOPE_BIT_OF_LIMIT, SCOPE_BIT_OF_WINDOW, number),
         };
@@ -175,8 +173,8 @@ impl Rule {
         let bits = (limit & SCOPE_BIT_OF_LIMIT != 0, window & SCOPE_BIT_OF_WINDOW != 0);
         let (limit, span) = (limit & !SCOPE_BIT_OF_LIMIT, window & !SCOPE_BIT_OF_WINDOW);
         let scope = match bits {
-            (false, false) => Scope::Cluster,
-            (true, false) => Scope::Reachable,
+            // Version 0.2.0 sets the first bit for `on_partition: local`.
+            (_, false) => Scope::Cluster,
             (false, true) => Scope::Node,
             (true, true) => return Self::for_period(limit, span),
         };
@@ -195,7 +193,7 @@ mod tests {
         fn a_rule_survives_packing(
             limit in 1..=Rule::LIMIT_MAX,
             window_ms in 1..=Rule::WINDOW_MS_MAX,
-            scope in prop::sample::select(vec![Scope::Cluster, Scope::Reachable, Scope::Node]),
+            scope in prop::sample::select(vec![Scope::Cluster, Scope::Node]),
             other in any::<u32>(),
         ) {
             let rule = Rule::new(limit, window_ms).unwrap().with_scope(scope);
@@ -207,6 +205,11 @@ mod tests {
             prop_assert_eq!(Rule::unpack([limit, number | other & Rule::FREE_BITS]), Some(period.with_scope(scope)));
             prop_assert_eq!(period.period(), Some(rule.window_ms()));
         }
+    }
+
+    #[test]
+    fn a_local_rule_of_an_older_node_is_a_rule_of_the_cluster() {
+        assert_eq!(Rule::unpack([SCOPE_BIT_OF_LIMIT | 10, 1_000]), Rule::new(10, 1_000));
     }
 
     #[test]

@@ -183,8 +183,7 @@ impl Limiter {
         }
         let (window, _) = rule.window(now_us);
         let (admitted, peers) = (slot.counts(window).0, self.peer_counts(key, slot, window));
-        // An isolated node has a fraction of the limit, but reports the rest of the whole limit.
-        let used = (self.limit(rule) - self.remaining_at(index, rule, now_us)).round();
+        let used = (f64::from(rule.limit()) - self.remaining_at(index, rule, now_us)).round();
         let remaining = whole(f64::from(rule.limit()) - used);
         let refused = slot.refused.load(Relaxed);
         (used > 0.0 || refused > 0).then_some(Usage { key, rule, admitted, refused, remaining, peers })

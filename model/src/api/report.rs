@@ -177,8 +177,8 @@ pub struct LimitReport {
     pub node_id: NodeId,
     /// The number of nodes that share limits with this node, including itself.
     pub nodes: u32,
-    /// True if this node cannot reach a majority of the nodes. It may then use only a part of each
-    /// limit.
+    /// True if this node cannot reach a majority of the voters. Its counts may then lack the
+    /// requests at other nodes.
     pub partitioned: bool,
     /// The total number of keys, for all limits or for the requested policy.
     pub keys: usize,

@@ -29,7 +29,7 @@ pub enum Presence {
     Running,
     /// The member is shutting down, and still finishes requests. It hands over its vote.
     Draining,
-    /// The member has shut down gracefully. It takes no share of limits, and nobody waits for it.
+    /// The member has shut down gracefully. Nobody waits for it, or counts it as unreachable.
     Stopped,
 }
 

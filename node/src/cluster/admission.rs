@@ -154,6 +154,40 @@ mod tests {
         assert_eq!(messages, ["there is no upstream order: did you mean orders?"]);
     }
 
+    fn put_policy(spec: &serde_json::Value) -> Change {
+        let name = Name::new("p").unwrap();
+        let doc = document::canonical(spec);
+        Change { base: Revision(0), ops: vec![Op::Put { kind: Kind::Policy, name, doc }] }
+    }
+
+    /// Returns a policy of each type of limit, with this value of `on_partition`. The quota is last.
+    fn limits(on_partition: &str) -> [serde_json::Value; 3] {
+        [
+            json!({"type": "concurrency", "limit": 1, "on_partition": on_partition}),
+            json!({"type": "rate-limit", "limit": {"requests": 1, "per": "1s"}, "on_partition": on_partition}),
+            json!({"type": "quota", "limit": {"requests": 1, "per": "day"}, "on_partition": on_partition}),
+        ]
+    }
+
+    #[test]
+    fn on_partition_needs_level_2_only_for_local_on_a_quota() {
+        let checks = Checks::new(policies::standard());
+        let level = |spec: serde_json::Value| checks.feature_level(&Command::Change(put_policy(&spec))).level;
+        assert_eq!(limits("local").map(level), [1, 1, 2]);
+        assert_eq!(limits("deny").map(level), [1, 1, 1]);
+        assert_eq!(limits("share").map(level), [1, 1, 1]);
+        assert_eq!(level(json!({"type": "quota", "limit": {"requests": 1, "per": "day"}})), 1);
+    }
+
+    #[test]
+    fn a_revert_can_bring_back_on_partition_share() {
+        let catalog = policies::standard();
+        for spec in limits("share") {
+            let found = violations(&catalog, &Config::default(), &put_policy(&spec));
+            assert!(found.is_empty(), "{spec}: {found:?}");
+        }
+    }
+
     #[test]
     fn a_violation_that_both_find_is_reported_once() {
         let spec = json!({"targets": [{"address": "10.0.0.1"}]});

@@ -3,7 +3,7 @@
 //! The crate `limits` does the arithmetic. This module puts its records into datagrams for all
 //! other members and limits how many bytes per second it sends. A member that sent nothing within
 //! its timeout is unreachable. If most voters are unreachable, this node may be the isolated
-//! one. It then admits only its share of each limit.
+//! one. It then counts with the nodes that it still reaches, unless a policy has `on_partition: deny`.
 
 mod metrics;
 mod numbers;
@@ -26,7 +26,7 @@ use limits::{Query, Reply, wire};
 use model::{NodeId, Usage, usage::NodeProcess};
 use tokio::sync::watch;
 
-use self::{metrics::Metrics, numbers::ProcessNumbers};
+use self::{metrics::Metrics, numbers::ProcessNumbers, share::Reachability};
 pub(crate) use self::{
     numbers::NUMBERS_MAX,
     share::Roles,
@@ -147,11 +147,11 @@ impl Counters {
         self.usage = Some(usage);
         self.began_at = Instant::now();
         self.early_until = self.began_at + PEER_TIMEOUT;
-        self.rates.limiter().set_nodes(u32::try_from(nodes).unwrap_or(u32::MAX), 1.0);
+        self.rates.limiter().set_nodes(u32::try_from(nodes).unwrap_or(u32::MAX), false);
         self.seed();
     }
 
-    /// Sets the source of the members' roles, on which the share of the limits depends.
+    /// Sets the source of the members' roles, which decide whether this node is isolated.
     pub(crate) fn follow_roles(&mut self, roles: impl Fn() -> Roles + Send + Sync + 'static) {
         self.roles = Box::new(roles);
     }
@@ -350,7 +350,7 @@ impl Counters {
         }
     }
 
-    /// Updates the number of reachable members, and this partition's share of the limits.
+    /// Updates the number of reachable members, and whether this node is isolated.
     fn update_reachable(&mut self, members: &BTreeMap<NodeId, Option<SocketAddr>>, now: Instant) {
         self.peers.retain(|node, _| members.contains_key(node));
         self.members = members.keys().copied().collect();
@@ -358,14 +358,15 @@ impl Counters {
         let is_early = now < self.early_until;
         let is_reached = |node| is_early || self.peers.get(&node).is_some_and(is_heard);
         let roles = self.roles();
-        let (nodes, part) = roles.share(self.view.me(), &self.members, is_reached);
+        let Reachability { nodes, is_isolated } =
+            roles.reachability(self.view.me(), &self.members, is_reached);
         self.stopped = roles.stopped.into_iter().filter(|node| !is_reached(*node)).collect();
-        self.rates.limiter().set_nodes(nodes, part);
+        self.rates.limiter().set_nodes(nodes, is_isolated);
         let me = self.view.me();
         let reached = self.members.iter().filter(|node| **node != me && is_reached(**node));
         self.pushers.counts.set_peers(me.0, reached.map(|node| node.0).collect());
-        self.pushers.in_flight.set_nodes(self.view.me().0, nodes, part);
-        self.metrics.set_reachable(nodes, part);
+        self.pushers.in_flight.set_nodes(self.view.me().0, nodes);
+        self.metrics.set_reachable(nodes, is_isolated);
         let has_new_names = self.view.update(self.numbers.starts(now.checked_sub(PEER_TIMEOUT)));
         let deadlines =
             self.peers.values().map(|peer| peer.heard_at + peer.timeout).chain([self.early_until]);

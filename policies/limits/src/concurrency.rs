@@ -20,7 +20,7 @@ use crate::{
     partition::{self, By, Partition, Property, group_with_own_counters},
     reasons,
     refused::{CustomRefusal, RefusalSpec},
-    scope::{Counting, OnPartition},
+    scope::{Counting, OnPartition, read_on_partition},
 };
 
 /// The counter kind for concurrency limits. It is distinct, because no window has length 0.
@@ -53,7 +53,9 @@ pub(crate) struct Spec {
     /// With `cluster`, all nodes share one limit. With `node`, each node has its own. The default
     /// is `cluster`.
     scope: Option<Counting>,
-    /// What nodes do while they are partitioned from most voters. The default is `share`.
+    /// What nodes do while they are partitioned from most voters. The default is `local`.
+    #[serde(default, deserialize_with = "read_on_partition")]
+    #[schemars(extend("x-text" = "plain"))]
     on_partition: Option<OnPartition>,
     /// The response to refused requests. The default is 429 and a problem document.
     #[serde(default)]

@@ -1,10 +1,12 @@
 //! Whether nodes share the counts of a limit, and what isolated nodes do.
 
+use std::borrow::Cow;
+
 use limits::Scope;
 use model::Code;
-use policy::{Exchange, Refusal, Violations};
-use schemars::JsonSchema;
-use serde::Deserialize;
+use policy::{Exchange, Refusal, Violations, parse_part};
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde::{Deserialize, Deserializer};
 
 use crate::reasons;
 
@@ -25,30 +27,64 @@ pub(super) enum Counting {
 #[serde(rename_all = "snake_case")]
 #[schemars(inline)]
 pub(super) enum OnPartition {
-    /// Each node applies its share of the limit.
+    /// The nodes that still reach each other admit the rest of the limit.
     #[default]
-    Share,
-    /// The nodes that still reach each other apply the whole limit.
     Local,
     /// They refuse all requests with 503.
     Deny,
 }
 
+/// The schema of [`OnPartition`] in a quota. Version 0.2.0 can't compile a quota with `local`, so this
+/// value has a feature level (ADR 0033).
+pub(super) struct QuotaOnPartition;
+
+impl JsonSchema for QuotaOnPartition {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        "QuotaOnPartition".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({"anyOf": [
+            {
+                "type": "string",
+                "enum": ["local"],
+                "markdownEnumDescriptions": ["The nodes that still reach each other admit the rest of the quota."],
+                "x-level": 2
+            },
+            {
+                "type": "string",
+                "enum": ["deny"],
+                "markdownEnumDescriptions": ["They refuse all requests with 503."]
+            }
+        ]})
+    }
+}
+
+/// Reads the field `on_partition`. A stored policy can have the removed value `share`, which now means
+/// `local`. An alias of serde would offer that value in error messages.
+pub(super) fn read_on_partition<'de, D: Deserializer<'de>>(from: D) -> Result<Option<OnPartition>, D::Error> {
+    let value = serde_json::Value::deserialize(from)?;
+    if value == "share" {
+        return Ok(Some(OnPartition::Local));
+    }
+    parse_part(&value)
+}
+
 impl Counting {
     /// Compiles the scope.
     pub(super) fn compile(self, on_partition: Option<OnPartition>, violations: &mut Violations) -> Scope {
-        match (self, on_partition.unwrap_or_default()) {
-            (Self::Node, _) => {
-                if on_partition.is_some() {
-                    let message =
-                        "needs scope: cluster. Nodes that count separately do not depend on each other";
-                    violations.add("on_partition", message.to_owned());
-                }
-                Scope::Node
-            }
-            (Self::Cluster, OnPartition::Local) => Scope::Reachable,
-            (Self::Cluster, OnPartition::Share | OnPartition::Deny) => Scope::Cluster,
+        if self == Self::Cluster {
+            return Scope::Cluster;
         }
+        if on_partition.is_some() {
+            let message = "needs scope: cluster. Nodes that count separately do not depend on each other";
+            violations.add("on_partition", message.to_owned());
+        }
+        Scope::Node
     }
 }
 
@@ -60,5 +96,20 @@ impl OnPartition {
             return Err(Refusal::new(Code::Unavailable, reasons::PARTITIONED, text));
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_stored_share_is_read_as_local_and_no_error_offers_it() {
+        assert_eq!(read_on_partition(json!("share")).unwrap(), Some(OnPartition::Local));
+        assert_eq!(read_on_partition(json!("deny")).unwrap(), Some(OnPartition::Deny));
+        let error = read_on_partition(json!("other")).unwrap_err().to_string();
+        assert!(!error.contains("share"), "{error}");
     }
 }

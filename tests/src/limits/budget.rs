@@ -96,7 +96,7 @@ impl Budget {
         let running: Vec<u64> =
             (0..).zip(&self.nodes).filter(|(_, it)| !it.is_killed).map(|it| it.0).collect();
         for (me, node) in (0..).zip(&mut self.nodes) {
-            node.limiter.set_nodes(u32::try_from(running.len()).unwrap_or(u32::MAX), 1.0);
+            node.limiter.set_nodes(u32::try_from(running.len()).unwrap_or(u32::MAX), false);
             node.pusher.set_peers(me, running.iter().copied().filter(|id| *id != me).collect());
         }
     }

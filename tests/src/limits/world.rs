@@ -44,8 +44,7 @@ impl Default for Net {
 pub enum Fault {
     /// Isolates this many nodes, starting with the first.
     Isolate(usize),
-    /// All nodes notice which nodes they reach. Nodes without a majority use their share of the
-    /// limit.
+    /// All nodes notice which nodes they reach.
     Detect,
     /// Reconnects all nodes.
     Heal,
@@ -143,7 +142,7 @@ impl World {
         let skews = 2 * net.skew_us + 1;
         let node = |number: usize| {
             let (limiter, pusher) = limiter(nodes, seed * 1_000 + number as u64);
-            limiter.set_nodes(count(nodes), 1.0);
+            limiter.set_nodes(count(nodes), false);
             let start_us = START_US + rng.below(skews) - net.skew_us;
             Node {
                 limiter,
@@ -209,14 +208,13 @@ impl World {
             Fault::Detect => {
                 for node in &self.nodes {
                     let reached = self.nodes.iter().filter(|other| other.group == node.group).count();
-                    let part = if reached > all / 2 { 1.0 } else { reached as f32 / all as f32 };
-                    node.limiter.set_nodes(count(reached), part);
+                    node.limiter.set_nodes(count(reached), reached <= all / 2);
                 }
             }
             Fault::Restart(place) => {
                 let node = &mut self.nodes[*place];
                 (node.limiter, node.pusher) = limiter(all, node.peer as u64);
-                node.limiter.set_nodes(count(all), 1.0);
+                node.limiter.set_nodes(count(all), false);
                 node.peer += all;
                 let new = node.peer;
                 self.nodes.iter_mut().for_each(|other| other.pusher.replace_peer(new - all, new));

@@ -1,6 +1,9 @@
 //! Limits of concurrent requests, shared by the nodes of a cluster.
 
-use std::thread::{self, JoinHandle};
+use std::{
+    io,
+    thread::{self, JoinHandle},
+};
 
 use phalanx_tests::{Cluster, Origin, http, origin::HELD, until};
 use serde_json::{Value, json};
@@ -21,7 +24,7 @@ fn apply_limits(cluster: &Cluster, origin: &Origin) {
         },
     });
     cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
-    // Until then, a node only uses its share of a limit.
+    // Until then, a node does not count the requests at the others.
     let limits = |index: usize| cluster.admin(index).ask("GET", "/v1/limits", &Value::Null);
     for index in 0..3 {
         until("the node reaches the others", || (limits(index).ok()?.json()["nodes"] == 3).then_some(()));
@@ -74,25 +77,53 @@ fn three_nodes_share_a_limit_of_concurrent_requests() {
     }
 }
 
+/// Sends as many delayed requests through a node as the limit allows, and waits until the origin has
+/// all of them.
+fn fill_limit(cluster: &Cluster, index: usize, origin: &Origin) -> Vec<JoinHandle<io::Result<u16>>> {
+    let proxy = cluster.nodes[index].proxy;
+    let send = || thread::spawn(move || http::get(proxy, HELD, &[]).map(|answer| answer.status));
+    let mut clients = Vec::new();
+    for held in 1..=LIMIT as usize {
+        let mut client = send();
+        until("the origin has the request", || {
+            // A slow node may not have raised its share of the limit yet.
+            if client.is_finished() {
+                let refused = std::mem::replace(&mut client, send());
+                let status = refused.join().expect("the thread does not panic");
+                assert_eq!(status.expect("the node responds"), 429);
+            }
+            (origin.held() == held).then_some(())
+        });
+        clients.push(client);
+    }
+    clients
+}
+
+#[test]
+fn the_last_of_three_nodes_admits_the_whole_limit() {
+    let mut cluster = Cluster::form(3);
+    let origin = Origin::start();
+    apply_limits(&cluster, &origin);
+    cluster.nodes[1].kill();
+    cluster.nodes[2].kill();
+    until("the node notices that it is isolated", || {
+        let limits = cluster.admin(0).ask("GET", "/v1/limits", &Value::Null).ok()?.json();
+        (limits["partitioned"] == true).then_some(())
+    });
+
+    let clients = fill_limit(&cluster, 0, &origin);
+    assert_eq!(status(&cluster, 0), 429);
+    origin.release();
+    for client in clients {
+        assert_eq!(client.join().unwrap().unwrap(), 200);
+    }
+}
+
 #[test]
 fn requests_of_a_dead_node_no_longer_count() {
     let (mut cluster, origin) = (Cluster::form(3), Origin::start());
     apply_limits(&cluster, &origin);
-    let clients: Vec<_> = (0..LIMIT as usize)
-        .map(|at| {
-            let proxy = cluster.nodes[2].proxy;
-            let send = || thread::spawn(move || http::get(proxy, HELD, &[]).map(|answer| answer.status));
-            let mut client = send();
-            until("the origin has the request", || {
-                // While a slow node misses its peers, it admits only its share of the limit.
-                if client.is_finished() {
-                    assert_eq!(std::mem::replace(&mut client, send()).join().unwrap().unwrap(), 429);
-                }
-                (origin.held() == at + 1).then_some(())
-            });
-            client
-        })
-        .collect();
+    let clients = fill_limit(&cluster, 2, &origin);
     until("another node rejects requests", || (status(&cluster, 0) == 429).then_some(()));
     cluster.nodes[2].kill();
     until("the other node accepts requests again", || (status(&cluster, 0) == 200).then_some(()));

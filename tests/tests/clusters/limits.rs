@@ -108,7 +108,7 @@ fn a_seed_repeats_a_run() {
 }
 
 #[test]
-fn isolated_nodes_use_only_their_share() {
+fn each_side_of_a_partition_admits_at_most_the_whole_limit() {
     for disruption in Disruption::ALL {
         let mut sums = [(); 3].map(|()| Runs::default());
         for (_, limit, window_ms) in LIMITS.into_iter().filter(|(_, limit, _)| (100..=1_000).contains(limit))
@@ -117,18 +117,20 @@ fn isolated_nodes_use_only_their_share() {
             sums.iter_mut().zip(&deviation).for_each(|(sum, deviation)| sum.add(deviation));
         }
         let [_, during, after] = sums;
-        let max = if disruption == Disruption::One { 35.0 } else { 3.0 };
+        let max = match disruption {
+            Disruption::One => 103.0,
+            Disruption::All => 203.0,
+            Disruption::Restart => 3.0,
+        };
         println!("{disruption:?}: {}\nafterwards: {}", summary(&during), summary(&after));
         let over = during.percent(|it| it.over_warm);
         assert!(over <= max, "{disruption:?}: {over} % over");
-        // An isolated node has a third of the limit, although it may receive slightly fewer
-        // requests.
         let under = during.mean(|it| it.under_mean);
         assert!(under <= 3.0, "{disruption:?}: {under} % under");
-        // After the partition, nodes use only their share until they notice the others: one second
-        // of at least twelve windows.
+        // After the partition, the requests of all sides count for one more window, of at least
+        // twelve.
         let under = after.mean(|it| it.under_mean);
-        assert!(under <= 5.0, "after {disruption:?}: {under} % under");
+        assert!(under <= 10.0, "after {disruption:?}: {under} % under");
     }
 }
 

@@ -71,6 +71,17 @@ fn wait_until_connected(cluster: &Cluster) {
     }
 }
 
+/// Waits until all nodes know of this many admitted requests. After a partition, the counters arrive
+/// shortly after the first contact.
+fn wait_for_count(cluster: &Cluster, admitted: u32) {
+    for index in 0..cluster.nodes.len() {
+        until("the node knows all admitted requests", || {
+            let used = cluster.admin(index).must("GET", "/v1/limits?limit=1", &Value::Null);
+            (used["items"][0]["admitted"] == admitted).then_some(())
+        });
+    }
+}
+
 #[test]
 fn three_nodes_share_a_limit_and_report_its_usage() {
     let mut cluster = Cluster::form(3);
@@ -111,7 +122,7 @@ fn three_nodes_share_a_limit_and_report_its_usage() {
     let metrics = String::from_utf8_lossy(&metrics).into_owned();
     for line in [
         "phalanx_rate_limit_nodes 3",
-        "phalanx_rate_limit_part 1",
+        "phalanx_rate_limit_isolated 0",
         "phalanx_policy_requests_total{policy=\"all\",outcome=\"refused\"}",
     ] {
         assert!(metrics.contains(line), "{line} is not in {metrics}");
@@ -119,7 +130,7 @@ fn three_nodes_share_a_limit_and_report_its_usage() {
 }
 
 #[test]
-fn an_isolated_node_has_its_share_and_the_majority_the_whole_limit() {
+fn each_side_of_a_partition_admits_the_whole_limit() {
     let cluster = Cluster::form_linked(3);
     apply_limit(&cluster, LIMIT, &json!({}));
     wait_until_connected(&cluster);
@@ -133,25 +144,19 @@ fn an_isolated_node_has_its_share_and_the_majority_the_whole_limit() {
     until("the second of the others notices it too", || {
         (connected_nodes(&cluster, 1) == (2, false)).then_some(())
     });
-    assert_eq!(use_up_limit(&cluster, &[2]), LIMIT / 3);
+    assert_eq!(use_up_limit(&cluster, &[2]), LIMIT);
     let by_others = use_up_limit(&cluster, &[0, 1]);
     assert!(about(LIMIT).contains(&by_others), "{by_others}");
     cluster.heal();
     wait_until_connected(&cluster);
-    // The counters arrive shortly after the first contact.
-    for index in 0..3 {
-        until("the node knows all admitted requests", || {
-            let used = cluster.admin(index).must("GET", "/v1/limits?limit=1", &Value::Null);
-            (used["items"][0]["admitted"] == LIMIT / 3 + by_others).then_some(())
-        });
-    }
+    wait_for_count(&cluster, LIMIT + by_others);
     assert!(use_up_limit(&cluster, &[0, 1, 2]) <= 2);
     // Routes without a limit are not affected.
     assert_eq!(http::get(cluster.nodes[2].proxy, "/free", &[]).expect("the node responds").status, 200);
 }
 
 #[test]
-fn nodes_without_gossip_have_their_share_even_if_raft_works() {
+fn nodes_without_gossip_each_admit_the_whole_limit() {
     let cluster = Cluster::form_linked(3);
     apply_limit(&cluster, LIMIT, &json!({}));
     wait_until_connected(&cluster);
@@ -162,14 +167,75 @@ fn nodes_without_gossip_have_their_share_even_if_raft_works() {
         until("the node notices that it is isolated", || {
             (connected_nodes(&cluster, index) == (1, true)).then_some(())
         });
-        assert_eq!(use_up_limit(&cluster, &[index]), LIMIT / 3);
+        assert_eq!(use_up_limit(&cluster, &[index]), LIMIT);
     }
     // Raft still works, so the config can be changed.
-    apply_limit(&cluster, 2 * LIMIT, &json!({}));
+    apply_limit(&cluster, 4 * LIMIT, &json!({}));
     cluster.heal();
     wait_until_connected(&cluster);
+    wait_for_count(&cluster, 3 * LIMIT);
     let more = use_up_limit(&cluster, &[0, 1, 2]);
     assert!(about(LIMIT).contains(&more), "{more}");
+}
+
+#[test]
+fn the_last_of_three_nodes_serves_clients_within_their_limits() {
+    let mut cluster = Cluster::form(3);
+    let mut document = json!({"version": 1, "policies": {}, "routes": {}});
+    for (name, kind, requests, per) in [
+        ("second", "rate-limit", 1, "1s"),
+        ("minute", "rate-limit", 2, "1m"),
+        ("day", "rate-limit", 300, "1d"),
+        ("month", "quota", 300, "month"),
+    ] {
+        let limit = json!({"requests": requests, "per": per});
+        document["policies"][name] = json!({"type": kind, "by": {"header": "x-client"}, "limit": limit});
+        let path = json!({"exact": format!("/{name}")});
+        document["routes"][name] =
+            json!({"match": [{"path": path}], "policies": [name], "respond": {"status": 200}});
+    }
+    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+    wait_until_connected(&cluster);
+
+    let proxies = [0, 1, 2].map(|index| cluster.nodes[index].proxy);
+    let status = |index: usize, path: &str, client: &str| {
+        let answer = http::get(proxies[index], path, &[("x-client", client)]);
+        answer.expect("the node responds").status
+    };
+    for path in ["/day", "/month"] {
+        for request in 0..120 {
+            assert_eq!(status(request % 3, path, "ann"), 200, "request {request} for {path}");
+        }
+    }
+
+    cluster.nodes[1].kill();
+    cluster.nodes[2].kill();
+    until("the node notices that it is isolated", || {
+        (connected_nodes(&cluster, 0) == (1, true)).then_some(())
+    });
+    let metrics = cluster.admin(0).ask("GET", "/metrics", &Value::Null).expect("the node responds").body;
+    assert!(String::from_utf8_lossy(&metrics).contains("phalanx_rate_limit_isolated 1"));
+
+    for client in ["ann", "bob"] {
+        assert_eq!(status(0, "/second", client), 200);
+        assert_eq!([(); 3].map(|()| status(0, "/minute", client)), [200, 200, 429]);
+    }
+    for path in ["/day", "/month"] {
+        for request in 120..300 {
+            assert_eq!(status(0, path, "ann"), 200, "request {request} for {path}");
+        }
+        until("the limit still applies", || (status(0, path, "ann") == 429).then_some(()));
+    }
+}
+
+#[test]
+fn on_partition_share_is_refused_with_what_to_write_instead() {
+    let cluster = Cluster::form(1);
+    let policy =
+        json!({"type": "rate-limit", "limit": {"requests": 1, "per": "1s"}, "on_partition": "share"});
+    let answer = cluster.admin(0).ask("PUT", "/v1/policies/old", &policy).expect("the node responds");
+    let problem = answer.json().to_string();
+    assert!(problem.contains("was removed in version 0.3.0: remove this field"), "{problem}");
 }
 
 #[test]

@@ -24,11 +24,11 @@ fn all_voters_of_six_nodes_can_be_shut_down_at_once() {
     }
     let admin = cluster.admin(staying[0]);
     admin.must("PUT", "/v1/consumers/first", &json!({}));
-    until("the stopped nodes are no problem, and take no share of limits", || {
+    until("the stopped nodes are no problem, and the others are not isolated", || {
         let stopped = members(&cluster, staying[0]).iter().filter(|one| one["health"] == "stopped").count();
         let metrics = String::from_utf8(admin.ask("GET", "/metrics", &Value::Null).ok()?.body).ok()?;
         let has = |line: &str| metrics.lines().any(|found| found == line);
-        let has_all = has("phalanx_rate_limit_nodes 3") && has("phalanx_rate_limit_part 1");
+        let has_all = has("phalanx_rate_limit_nodes 3") && has("phalanx_rate_limit_isolated 0");
         (stopped == 3 && has_all && admin.status()["tolerates"] == 1).then_some(())
     });
     let written = admin.must("PUT", "/v1/consumers/after?wait=all", &json!({}));

@@ -168,7 +168,7 @@ mod tests {
     #[test]
     fn fields_have_their_type_and_default() {
         let help = describe_type(Kind::Policy, "quota").unwrap();
-        for part in ["  limit.tokens (integer)\n", "; required)\n", "(boolean; default false)", "`share`."] {
+        for part in ["  limit.tokens (integer)\n", "; required)\n", "(boolean; default false)", "`local`."] {
             assert!(help.contains(part), "{part} is missing in:\n{help}");
         }
     }

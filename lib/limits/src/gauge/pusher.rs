@@ -87,7 +87,6 @@ pub struct GaugePusher {
     gauges: Arc<Gauges>,
     node_id: u64,
     nodes: u32,
-    fraction: f32,
     tracked: HashMap<u64, TrackedKey>,
     reports: HashMap<u64, BTreeMap<u64, NodeReport>>,
     /// The number of keys that each node has reported.
@@ -106,7 +105,6 @@ impl GaugePusher {
             gauges,
             node_id: 0,
             nodes: 1,
-            fraction: 1.0,
             tracked: HashMap::new(),
             reports: HashMap::new(),
             keys_by_node: HashMap::new(),
@@ -116,10 +114,10 @@ impl GaugePusher {
         }
     }
 
-    /// Sets the id of this node, how many nodes share the limits (including this node), and which
-    /// fraction of each limit they may use together, from 0 to 1.
-    pub fn set_nodes(&mut self, node_id: u64, nodes: u32, fraction: f32) {
-        (self.node_id, self.nodes, self.fraction) = (node_id, nodes.max(1), fraction.clamp(0.0, 1.0));
+    /// Sets the id of this node, and how many nodes share the limits (including this node).
+    pub fn set_nodes(&mut self, node_id: u64, nodes: u32) {
+        self.node_id = node_id;
+        self.nodes = nodes.max(1);
     }
 
     /// Stores a record from another node. [`Self::poll`] must be called afterwards.
@@ -257,11 +255,7 @@ impl GaugePusher {
     /// Computes how many requests this node may have in flight for a key.
     fn update_share(&self, slot: &Slot, key: u64, now_us: u64) {
         let (Some(limit), Some(tracked)) = (slot.limit(), self.tracked.get(&key)) else { return };
-        let total = match limit.scope() {
-            #[expect(clippy::cast_possible_truncation, reason = "a fraction of a u32")]
-            Scope::Cluster => (f64::from(limit.limit()) * f64::from(self.fraction)).floor() as u32,
-            Scope::Reachable | Scope::Node => limit.limit(),
-        };
+        let total = limit.limit();
         let reports = self.reports.get(&key).filter(|_| limit.scope() != Scope::Node);
         let reports = reports.into_iter().flatten().filter(|(_, report)| is_current(report, now_us));
         let (mut contenders, mut others) = (Contenders::alone(tracked.needs_more(now_us)), 0_u32);

@@ -25,9 +25,7 @@ impl Limiter {
     ) -> Decision {
         let table = &self.counters().table;
         let (slot, log) = (table.slot(index), table.log(index));
-        let limit = self.limit(rule);
-        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is not negative")]
-        let limit = limit as u32;
+        let limit = rule.limit();
         let window_us = rule.window_us();
         let since_us = now_us.saturating_sub(window_us + self.jitter_us(index, rule, now_us));
         let is_admitted = log.reserve(cost, limit, since_us, now_us);

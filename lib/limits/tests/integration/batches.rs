@@ -20,7 +20,7 @@ impl Cluster {
         let node = |number: u32| {
             let settings = Settings { keys: 64, shared_keys: 16, peers: 3, seed: number.into() };
             let (limiter, pusher) = Limiter::new(settings);
-            limiter.set_nodes(nodes, 1.0);
+            limiter.set_nodes(nodes, false);
             (limiter, pusher)
         };
         Self { nodes: (0..nodes).map(node).collect(), rule }

@@ -53,20 +53,9 @@ fn a_single_node_gets_the_whole_limit_after_the_first_poll() {
 }
 
 #[test]
-fn the_scope_decides_how_many_requests_an_isolated_node_may_have() {
-    for (scope, expected) in [(Scope::Cluster, 10), (Scope::Reachable, 30)] {
-        let (gauges, mut pusher) = Gauges::new(64);
-        pusher.set_nodes(1, 1, 1.0 / 3.0);
-        let held = permits(&gauges, limit_of(30, scope), 1);
-        pusher.poll(START_US, |_| ());
-        assert_eq!(held.len() + permits(&gauges, limit_of(30, scope), 50).len(), expected);
-    }
-}
-
-#[test]
 fn a_node_with_many_keys_leaves_room_for_other_nodes() {
     let (gauges, mut pusher) = Gauges::new(64);
-    pusher.set_nodes(1, 3, 1.0);
+    pusher.set_nodes(1, 3);
     for key in 1..=100_000 {
         let record = GaugeRecord { key: NonZeroU64::new(key).unwrap(), in_flight: 1, needs_more: false };
         pusher.receive(2, &record, START_US);
@@ -137,7 +126,6 @@ fn simulate(limit: u32, shares: &[u64], requests: u64, ms: u64) -> Outcome {
             pusher.set_nodes(
                 node as u64,
                 u32::try_from(shares.len()).expect("the number of nodes fits into a u32"),
-                1.0,
             );
             Node { gauges, pusher, running: VecDeque::new(), next_poll_us: u64::MAX }
         })

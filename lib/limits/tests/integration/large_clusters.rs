@@ -19,7 +19,7 @@ impl Cluster {
         let node = |number: u32| {
             let settings = Settings { keys: 64, shared_keys: 4, peers: nodes as usize, seed: number.into() };
             let (limiter, pusher) = Limiter::new(settings);
-            limiter.set_nodes(nodes, 1.0);
+            limiter.set_nodes(nodes, false);
             (limiter, pusher)
         };
         Self { nodes: (0..nodes).map(node).collect(), pushed: 0 }

@@ -78,27 +78,19 @@ fn a_charge_is_counted_even_above_the_limit() {
 }
 
 #[test]
-fn the_scope_decides_how_much_an_isolated_node_admits() {
-    let admitted_with_scope = |scope| {
+fn an_isolated_node_admits_the_whole_limit() {
+    for limit in [1, 2, 100] {
         let (limiter, _pusher) = limiter(1);
-        limiter.set_nodes(1, 0.25);
+        limiter.set_nodes(1, true);
         assert!(limiter.is_isolated());
-        admitted(&limiter, Rule::new(100, 1_000).unwrap().with_scope(scope), NOW_US, 200)
-    };
-    assert_eq!(
-        (
-            admitted_with_scope(Scope::Cluster),
-            admitted_with_scope(Scope::Reachable),
-            admitted_with_scope(Scope::Node)
-        ),
-        (25, 100, 100)
-    );
+        assert_eq!(admitted(&limiter, Rule::new(limit, 1_000).unwrap(), NOW_US, 200), limit);
+    }
 }
 
 #[test]
 fn limits_of_single_nodes_are_not_pushed() {
     let (limiter, mut pusher) = limiter(1);
-    limiter.set_nodes(3, 1.0);
+    limiter.set_nodes(3, false);
     let rule = Rule::new(100, 1_000).unwrap().with_scope(Scope::Node);
     pusher.receive(0, &report(window_number(rule), 90), NOW_US);
     assert_eq!(admitted(&limiter, rule, NOW_US, 200), 100);
@@ -109,7 +101,7 @@ fn limits_of_single_nodes_are_not_pushed() {
 fn usage_shows_each_peer_and_the_requests_above_the_limit() {
     let (limiter, mut pusher) = limiter(1);
     assert_eq!((limiter.usage(NOW_US).count(), pusher.window_totals()), (0, WindowTotals::default()));
-    limiter.set_nodes(2, 1.0);
+    limiter.set_nodes(2, false);
     let rule = Rule::new(10, 1_000).unwrap();
     assert_eq!(admitted(&limiter, rule, NOW_US, 12), 10);
     pusher.poll(NOW_US, |_| ());
@@ -158,7 +150,7 @@ fn concurrent_threads_stay_within_the_limit() {
 #[test]
 fn keys_that_do_not_fit_into_the_table_get_the_whole_limit_and_no_more() {
     let (limiter, _pusher) = Limiter::new(Settings { keys: 8, shared_keys: 0, peers: 0, seed: 1 });
-    limiter.set_nodes(3, 1.0);
+    limiter.set_nodes(3, false);
     let rule = Rule::new(10, 60_000).unwrap();
     // Each key uses up its limit, so that none can be evicted.
     for key in 1..=200_u64 {
@@ -180,7 +172,7 @@ fn sent_records(pusher: &mut Pusher, now_us: u64) -> Vec<Record> {
 fn records_of_peers_count_in_any_order() {
     let rule = Rule::new(100, 60_000).unwrap();
     let (peer, mut pusher) = limiter(2);
-    peer.set_nodes(2, 1.0);
+    peer.set_nodes(2, false);
     let mut records = Vec::new();
     for request in 0..60 {
         let now_us = NOW_US + request * 10_000;
@@ -192,7 +184,7 @@ fn records_of_peers_count_in_any_order() {
     let late_us = NOW_US + 5_000_000;
     let left = |order: &[Record]| {
         let (limiter, mut pusher) = limiter(3);
-        limiter.set_nodes(2, 1.0);
+        limiter.set_nodes(2, false);
         for record in order {
             pusher.receive(0, record, NOW_US + 700_000);
         }
@@ -220,7 +212,7 @@ const MINUTE: u32 = 28_800_000;
 fn a_forgotten_peer_no_longer_counts() {
     let rule = Rule::new(100, 60_000).unwrap();
     let (limiter, mut pusher) = limiter(1);
-    limiter.set_nodes(2, 1.0);
+    limiter.set_nodes(2, false);
     pusher.receive(2, &report(MINUTE, 90), NOW_US);
     assert_eq!(admitted(&limiter, rule, NOW_US, 20), 10);
     pusher.forget(2);
@@ -231,7 +223,7 @@ fn a_forgotten_peer_no_longer_counts() {
 fn a_peer_with_many_keys_leaves_room_for_other_peers() {
     let rule = Rule::new(100, 60_000).unwrap();
     let (limiter, mut pusher) = Limiter::new(Settings { keys: 1_000, shared_keys: 32, peers: 2, seed: 1 });
-    limiter.set_nodes(3, 1.0);
+    limiter.set_nodes(3, false);
     for key in 1..=100 {
         let key = NonZeroU64::new(0xD1B5_4A32_D192_ED03_u64.wrapping_mul(key)).unwrap();
         pusher.receive(0, &Record { key, ..report(MINUTE, 1) }, NOW_US);
@@ -244,7 +236,7 @@ fn a_peer_with_many_keys_leaves_room_for_other_peers() {
 fn records_count_again_after_a_peer_corrects_its_clock() {
     let rule = Rule::new(100, 60_000).unwrap();
     let (limiter, mut pusher) = limiter(1);
-    limiter.set_nodes(2, 1.0);
+    limiter.set_nodes(2, false);
     // The peer's clock is an hour ahead, so its report is not about this window. Then the clock is
     // corrected.
     pusher.receive(0, &report(MINUTE + 60, 50), NOW_US);
@@ -257,7 +249,7 @@ fn records_count_again_after_a_peer_corrects_its_clock() {
 fn decisions_and_pushes_continue_after_the_clock_is_set_back() {
     let rule = Rule::new(100, 1_000).unwrap();
     let (limiter, mut pusher) = limiter(1);
-    limiter.set_nodes(2, 1.0);
+    limiter.set_nodes(2, false);
     let ahead_us = NOW_US + 3_600_000_000;
     assert_eq!(admitted(&limiter, rule, ahead_us, 100), 100);
     assert!(!sent_records(&mut pusher, ahead_us).is_empty());
@@ -271,7 +263,7 @@ fn decisions_and_pushes_continue_after_the_clock_is_set_back() {
 fn keys_without_a_sync_block_get_the_whole_limit() {
     for limit in [5, 100] {
         let (limiter, mut pusher) = Limiter::new(Settings { keys: 64, shared_keys: 1, peers: 3, seed: 1 });
-        limiter.set_nodes(4, 1.0);
+        limiter.set_nodes(4, false);
         let rule = Rule::new(limit, 60_000).unwrap();
         let mut now_us = NOW_US;
         // The first key takes the only sync block.
@@ -302,7 +294,7 @@ fn a_thread_with_a_late_clock_does_not_reopen_the_previous_window() {
 #[test]
 fn threads_with_different_clocks_stay_within_the_limit_between_windows() {
     let (limiter, mut pusher) = limiter(1);
-    limiter.set_nodes(2, 1.0);
+    limiter.set_nodes(2, false);
     let rule = Rule::new(1_000, 1_000).unwrap();
     let (clock_us, together) = (AtomicU64::new(NOW_US), std::sync::Barrier::new(3));
     let sum: u32 = std::thread::scope(|scope| {
@@ -341,7 +333,7 @@ proptest! {
     #[test]
     fn invalid_records_do_no_lasting_harm(records in prop::collection::vec((1_u64..5, -2_i32..3, any::<u32>(), any::<u32>(), prop::num::f32::ANY, prop::num::f32::ANY, 0_usize..5), 1..50)) {
         let (limiter, mut pusher) = limiter(1);
-        limiter.set_nodes(3, 1.0);
+        limiter.set_nodes(3, false);
         let rule = Rule::new(100, 60_000).unwrap();
         let (mut now_us, mut sum) = (NOW_US, 0);
         for (key, shift, current, previous, admitted_rate, request_rate, peer) in records {

@@ -10,7 +10,7 @@ const PERIOD: u32 = 480_000;
 
 fn limiter() -> (Arc<Limiter>, Pusher) {
     let (limiter, pusher) = Limiter::new(Settings { keys: 64, shared_keys: 16, peers: 3, seed: 1 });
-    limiter.set_nodes(2, 1.0);
+    limiter.set_nodes(2, false);
     (limiter, pusher)
 }
 
@@ -215,11 +215,11 @@ fn a_key_keeps_its_sync_block_until_its_usage_is_replicated() {
 }
 
 #[test]
-fn an_isolated_node_gets_a_fraction_of_the_remaining_period() {
+fn an_isolated_node_admits_the_rest_of_a_quota() {
     let (limiter, mut pusher) = limiter();
     pusher.seed(KEY, PERIOD, &[ReplicatedUsage { peer: None, used: 60, refunds: 0 }], &[], NOW_US);
-    limiter.set_nodes(1, 0.5);
-    assert_eq!(admitted(&limiter, rule(100, PERIOD), NOW_US, 100), 20);
+    limiter.set_nodes(1, true);
+    assert_eq!(admitted(&limiter, rule(100, PERIOD), NOW_US, 100), 40);
 }
 
 #[test]

@@ -12,7 +12,7 @@ const PERIOD: u32 = 480_000;
 
 fn node() -> (Arc<Limiter>, Pusher) {
     let (limiter, pusher) = Limiter::new(Settings { keys: 64, shared_keys: 16, peers: 3, seed: 1 });
-    limiter.set_nodes(2, 1.0);
+    limiter.set_nodes(2, false);
     (limiter, pusher)
 }
 

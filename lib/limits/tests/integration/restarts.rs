@@ -15,7 +15,7 @@ fn rule() -> Rule {
 
 fn limiter() -> (Arc<Limiter>, Pusher) {
     let (limiter, pusher) = Limiter::new(Settings { keys: 64, shared_keys: 16, peers: 3, seed: 1 });
-    limiter.set_nodes(3, 1.0);
+    limiter.set_nodes(3, false);
     (limiter, pusher)
 }
 

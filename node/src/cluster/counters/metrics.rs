@@ -1,7 +1,7 @@
 //! Metrics about the exchange of rate limit counters.
 
 use gateway::Registry;
-use prometheus::{Gauge, IntCounter, IntGauge};
+use prometheus::{IntCounter, IntGauge};
 
 pub(super) struct Metrics {
     pub(super) sent: IntCounter,
@@ -10,7 +10,7 @@ pub(super) struct Metrics {
     admitted: IntCounter,
     over: IntCounter,
     nodes: IntGauge,
-    part: Gauge,
+    isolated: IntGauge,
 }
 
 impl Metrics {
@@ -47,13 +47,13 @@ impl Metrics {
                 "phalanx_rate_limit_nodes",
                 "Reachable nodes that share the rate limits, including this one.",
             )?,
-            part: Gauge::new(
-                "phalanx_rate_limit_part",
-                "Fraction of the limits that the reachable nodes may admit: below 1 if most voters are unreachable.",
+            isolated: IntGauge::new(
+                "phalanx_rate_limit_isolated",
+                "Whether this node reaches no majority of the voters over UDP: 1 or 0.",
             )?,
         };
         registry.register(Box::new(metrics.nodes.clone()))?;
-        registry.register(Box::new(metrics.part.clone()))?;
+        registry.register(Box::new(metrics.isolated.clone()))?;
         Ok(metrics)
     }
 
@@ -64,8 +64,8 @@ impl Metrics {
         self.over.inc_by(over.saturating_sub(self.over.get()));
     }
 
-    pub(super) fn set_reachable(&self, nodes: u32, part: f32) {
+    pub(super) fn set_reachable(&self, nodes: u32, is_isolated: bool) {
         self.nodes.set(nodes.into());
-        self.part.set(part.into());
+        self.isolated.set(is_isolated.into());
     }
 }

@@ -1,4 +1,4 @@
-//! The share of the limits that the nodes on one side of a partition may admit (docs/adr/0095).
+//! Which nodes share the limits, and whether they are isolated from most voters (docs/adr/0095).
 
 use std::collections::BTreeSet;
 
@@ -12,6 +12,15 @@ pub(crate) struct Roles {
     pub(crate) voters: Vec<NodeId>,
     /// The members that have shut down gracefully.
     pub(crate) stopped: Vec<NodeId>,
+}
+
+/// The nodes on this node's side of a partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Reachability {
+    /// The number of reachable nodes, including this one.
+    pub(super) nodes: u32,
+    /// True if these nodes have no majority of the voters.
+    pub(super) is_isolated: bool,
 }
 
 impl Roles {
@@ -32,33 +41,36 @@ impl Roles {
         self.stopped.contains(&id)
     }
 
-    /// Returns how many nodes share the limits, and the fraction of the limits that they may admit
-    /// together. `is_reached` says whose datagrams arrive. Silent members that have shut down
-    /// gracefully don't count.
+    /// Returns how many nodes share the limits, and whether they are isolated. `is_reached` says
+    /// whose datagrams arrive. Silent members that have shut down gracefully don't count.
     ///
-    /// The side with most of the voters may admit the full limits, however many other members are
-    /// missing. Another side gets a share in proportion to its size, and both sides together exceed
-    /// a limit by at most this share. Whether Raft has a leader does not matter here: gossip and
-    /// Raft use separate connections, and one can fail without the other.
-    pub(super) fn share(
+    /// The side with most of the voters is not isolated, however many other members are missing.
+    /// Whether Raft has a leader does not matter here: gossip and Raft use separate connections,
+    /// and one can fail without the other.
+    pub(super) fn reachability(
         &self,
         me: NodeId,
         members: &BTreeSet<NodeId>,
         is_reached: impl Fn(NodeId) -> bool,
-    ) -> (u32, f32) {
-        let (mut reached, mut all, mut reached_voters, mut voters) = (0_u32, 0_u32, 0_u32, 0_u32);
+    ) -> Reachability {
+        let mut nodes = 0_u32;
+        let mut voters = 0_u32;
+        let mut reached_voters = 0_u32;
+        let mut is_any_missing = false;
         for id in members.iter().copied().filter(|id| *id != me).chain([me]) {
             let is_reached = id == me || is_reached(id);
             if !is_reached && self.is_stopped(id) {
                 continue;
             }
             let votes = self.votes(id);
-            all += 1;
-            reached += u32::from(is_reached);
+            is_any_missing |= !is_reached;
+            nodes += u32::from(is_reached);
             voters += u32::from(votes);
             reached_voters += u32::from(votes && is_reached);
         }
-        (reached, if 2 * reached_voters > voters { 1.0 } else { reached as f32 / all as f32 })
+
+        let has_majority = 2 * reached_voters > voters;
+        Reachability { nodes, is_isolated: is_any_missing && !has_majority }
     }
 }
 
@@ -66,27 +78,35 @@ impl Roles {
 mod tests {
     use super::*;
 
-    /// The share of the first node in `side`. The nodes 1 to 3 vote.
-    fn share(members: u64, stopped: &[u64], side: &[u64]) -> (u32, f32) {
+    /// The reachability of the first node in `side`. The nodes 1 to 3 vote.
+    fn reachability(members: u64, stopped: &[u64], side: &[u64]) -> Reachability {
         let stopped = stopped.iter().copied().map(NodeId).collect();
         let roles = Roles { voters: (1..=3).map(NodeId).collect(), stopped };
-        roles.share(NodeId(side[0]), &(1..=members).map(NodeId).collect(), |id| side.contains(&id.0))
+        roles.reachability(NodeId(side[0]), &(1..=members).map(NodeId).collect(), |id| side.contains(&id.0))
+    }
+
+    fn connected(nodes: u32) -> Reachability {
+        Reachability { nodes, is_isolated: false }
+    }
+
+    fn isolated(nodes: u32) -> Reachability {
+        Reachability { nodes, is_isolated: true }
     }
 
     #[test]
-    fn the_side_with_most_voters_admits_full_limits_and_another_its_share() {
-        assert_eq!(share(3, &[], &[1, 2]), (2, 1.0));
-        assert_eq!(share(3, &[], &[3]), (1, 1.0 / 3.0));
-        assert_eq!(share(12, &[], &[4, 1, 2]), (3, 1.0));
-        assert_eq!(share(12, &[], &[3, 5, 6, 7, 8, 9, 10, 11, 12]), (9, 0.75));
+    fn a_side_without_most_voters_is_isolated() {
+        assert_eq!(reachability(3, &[], &[1, 2]), connected(2));
+        assert_eq!(reachability(3, &[], &[3]), isolated(1));
+        assert_eq!(reachability(12, &[], &[4, 1, 2]), connected(3));
+        assert_eq!(reachability(12, &[], &[3, 5, 6, 7, 8, 9, 10, 11, 12]), isolated(9));
     }
 
     #[test]
-    fn a_member_that_has_stopped_takes_no_share_until_it_is_heard() {
-        assert_eq!(share(3, &[2, 3], &[1]), (1, 1.0));
-        assert_eq!(share(6, &[5, 6], &[4]), (1, 0.25));
-        assert_eq!(share(5, &[1, 2, 3], &[4, 5]), (2, 1.0));
-        assert_eq!(share(3, &[2, 3], &[1, 2]), (2, 1.0));
-        assert_eq!(share(3, &[3], &[3]), (1, 1.0 / 3.0));
+    fn a_member_that_has_stopped_does_not_count_until_it_is_heard() {
+        assert_eq!(reachability(3, &[2, 3], &[1]), connected(1));
+        assert_eq!(reachability(6, &[5, 6], &[4]), isolated(1));
+        assert_eq!(reachability(5, &[1, 2, 3], &[4, 5]), connected(2));
+        assert_eq!(reachability(3, &[2, 3], &[1, 2]), connected(2));
+        assert_eq!(reachability(3, &[3], &[3]), isolated(1));
     }
 }

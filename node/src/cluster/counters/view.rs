@@ -116,8 +116,7 @@ impl View {
         self.started_ms.store(start.at_ms, Relaxed);
     }
 
-    /// The number of reachable nodes including this one, and true if they lack most voters and
-    /// so admit only a share of the limits.
+    /// The number of reachable nodes including this one, and true if they lack most voters.
     pub(crate) fn reached(&self) -> (u32, bool) {
         let limiter = self.rates.limiter();
         (limiter.nodes(), limiter.is_isolated())

@@ -24,7 +24,7 @@ use super::{
 use crate::{
     partition::{self, By, group_with_own_counters},
     refused::RefusalSpec,
-    scope::{Counting, OnPartition},
+    scope::{Counting, OnPartition, QuotaOnPartition, read_on_partition},
 };
 
 /// The shortest window. Nodes can't synchronize their counts faster.
@@ -54,7 +54,9 @@ pub(crate) struct Spec<A> {
     /// body with the number. The default is `1`.
     #[serde(default, deserialize_with = "number_or_header")]
     cost: CostSpec,
-    /// What nodes do while they are partitioned from most voters. The default is `share`.
+    /// What nodes do while they are partitioned from most voters. The default is `local`.
+    #[serde(default, deserialize_with = "read_on_partition")]
+    #[schemars(with = "Option<A::OnPartitionSchema>", extend("x-text" = "plain"))]
     on_partition: Option<OnPartition>,
     /// Report in `RateLimit` headers how much of the limit is left.
     #[serde(default = "headers_default")]
@@ -72,6 +74,9 @@ fn headers_default() -> bool {
 pub(super) trait CompileLimit {
     /// The description of the policy type in the schema.
     const SUMMARY: &str;
+
+    /// The type that describes the values of `on_partition` in the schema.
+    type OnPartitionSchema: JsonSchema;
 
     /// Returns the fields `requests` and `tokens`.
     fn amounts(&self) -> (Option<u32>, Option<u32>);
@@ -107,13 +112,15 @@ fn zone_default() -> String {
 impl CompileLimit for Quota {
     const SUMMARY: &str = "Limits requests or LLM tokens per day, week or month. Remembers them after a restart. Needs either `limit` or `limits`.";
 
+    type OnPartitionSchema = QuotaOnPartition;
+
     fn amounts(&self) -> (Option<u32>, Option<u32>) {
         (self.requests, self.tokens)
     }
 
     fn span(&self, amount: u32, scope: Scope, path: &str, violations: &mut Violations) -> Option<Span> {
         if scope != Scope::Cluster {
-            let message = "is not possible for a quota: all nodes count it together. Isolated nodes use their share, or refuse requests";
+            let message = "is not possible for a quota: all nodes count it together, so remove scope: node";
             violations.add(path.to_owned(), message.to_owned());
         }
         let zone = TimeZone::get(&self.time_zone);
@@ -365,6 +372,8 @@ fn check_unit(limits: &[Limit], context: BuildContext<'_>, violations: &mut Viol
 impl CompileLimit for Rate {
     const SUMMARY: &str =
         "Limits requests or LLM tokens per second, minute or hour. Needs either `limit` or `limits`.";
+
+    type OnPartitionSchema = OnPartition;
 
     fn amounts(&self) -> (Option<u32>, Option<u32>) {
         (self.requests, self.tokens)

@@ -266,19 +266,19 @@ fn the_cost_is_fixed_or_read_from_a_header() {
 
 #[test]
 fn an_isolated_node_follows_on_partition() {
-    let admits = |on_partition: &str| {
-        let node = Node::new();
-        node.rates().limiter().set_nodes(1, 0.25);
-        let text = format!(
-            r#"{{"type":"rate-limit","on_partition":"{on_partition}","limit":{{"requests":8,"per":"1m"}}}}"#
-        );
-        let built = KIT.policy(&text).unwrap();
-        let refused = node.run(&built, |_| ()).refused.map(|refusal| refusal.code);
-        (1 + node.admits(&built, 20, |_| ()), refused)
-    };
-    assert_eq!(admits("share"), (2, None));
-    assert_eq!(admits("local"), (8, None));
-    assert_eq!(admits("deny"), (1, Some(Code::Unavailable)));
+    for (kind, per) in [("rate-limit", "1m"), ("quota", "month")] {
+        let admits = |field: &str| {
+            let node = Node::new();
+            node.rates().limiter().set_nodes(1, true);
+            let text = format!(r#"{{"type":"{kind}",{field}"limit":{{"requests":8,"per":"{per}"}}}}"#);
+            let built = KIT.policy(&text).unwrap();
+            let refused = node.run(&built, |_| ()).refused.map(|refusal| refusal.code);
+            (1 + node.admits(&built, 20, |_| ()), refused)
+        };
+        assert_eq!(admits(""), (8, None), "{kind}");
+        assert_eq!(admits(r#""on_partition":"local","#), (8, None), "{kind}");
+        assert_eq!(admits(r#""on_partition":"deny","#), (1, Some(Code::Unavailable)), "{kind}");
+    }
 }
 
 #[test]
@@ -386,7 +386,7 @@ fn reported_names_hide_credentials() {
 
 #[test]
 fn all_errors_are_reported_with_their_field() {
-    let text = r#"{"type":"rate-limit","by":[{"header":"a b"},"route","route"],"scope":"node","on_partition":"share",
+    let text = r#"{"type":"rate-limit","by":[{"header":"a b"},"route","route"],"scope":"node","on_partition":"local",
         "limits":{"b":{"requests":5,"per":"2d"},"c":{"requests":5,"per":"1m","burst":100000},
         "d":{"requests":5,"per":"1m"},"e":{"requests":6,"per":"1m"}},"cost":{"request_header":{"name":"","max":9}},
         "refusal":{"body":"x","detail":"y","headers":{"retry-after":"1","connection":"close"}}}"#;

@@ -26,6 +26,8 @@ const REMOVED: &[&str] = &[
     "requires well",
     ".cut_off",
     "requires cut_off",
+    ".on_partition = \"share\"",
+    "phalanx_rate_limit_part",
 ];
 
 /// This version was never published, so no cluster has both its nodes and later ones.

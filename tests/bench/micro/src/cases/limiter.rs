@@ -15,7 +15,7 @@ pub(super) fn run(bench: &Bench) {
         let before = resident_bytes();
         let settings = Settings { keys: capacity, shared_keys: capacity / 100, peers: 2, seed: 1 };
         let (limiter, _pusher) = Limiter::new(settings);
-        limiter.set_nodes(3, 1.0);
+        limiter.set_nodes(3, false);
         for number in 0..keys {
             limiter.acquire(digest(number), rule, 1, NOW_US, &mut false);
         }
