@@ -9,7 +9,7 @@ mod metrics;
 mod numbers;
 mod quotas;
 pub(crate) mod resets;
-mod share;
+mod roles;
 mod view;
 pub(crate) mod windows;
 
@@ -26,10 +26,10 @@ use limits::{Query, Reply, wire};
 use model::{NodeId, Usage, usage::NodeProcess};
 use tokio::sync::watch;
 
-use self::{metrics::Metrics, numbers::ProcessNumbers, share::Reachability};
+use self::{metrics::Metrics, numbers::ProcessNumbers, roles::Reachability};
 pub(crate) use self::{
     numbers::NUMBERS_MAX,
-    share::Roles,
+    roles::Roles,
     view::{NamedKeyUsage, PERIOD_END_GRACE_S, View},
 };
 use super::questions::Responders;
