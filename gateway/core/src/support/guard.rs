@@ -6,6 +6,10 @@ use base::budget::Permit;
 pub trait Guard: std::fmt::Debug {
     /// Called when the target responds or times out. The argument is the Unix time in microseconds.
     fn responded(&self, _now_us: u64) {}
+
+    /// Called before the end of the response is written. The client can send its next request as
+    /// soon as it has that end, which may be before the exchange is dropped.
+    fn response_ends(&mut self) {}
 }
 
 impl Guard for limits::Permit {}

@@ -128,6 +128,15 @@ impl Ending {
         self.reason = Some(Reason::Panic);
     }
 
+    /// Tells the guards that the response ends, if it does. Most exchanges have none.
+    fn announce_end_if(&mut self, is_end: impl FnOnce() -> bool) {
+        if !self.guards.is_empty() && is_end() {
+            for guard in &mut self.guards {
+                guard.response_ends();
+            }
+        }
+    }
+
     /// Returns the time for which the client has waited since the end of its request.
     fn measure_latency(&self) -> Duration {
         let total = timer::last().saturating_duration_since(self.began);
@@ -182,6 +191,7 @@ impl Drop for Ending {
 impl ClientBody {
     pub(super) fn new(body: ResponseBody, tunnel: Option<Box<Tunnel>>, mut exchange: Box<Ending>) -> Self {
         exchange.latency = Some(exchange.measure_latency());
+        exchange.announce_end_if(|| body.is_end_stream());
         Self { body, tunnel, exchange }
     }
 
@@ -263,6 +273,8 @@ impl Body for ClientBody {
             Some(Err(_)) => exchange.reason = Some(Reason::ResponseIncomplete),
             None => {}
         }
+        let has_trailers = || matches!(&frame, Some(Ok(frame)) if frame.is_trailers());
+        exchange.announce_end_if(|| frame.is_none() || has_trailers() || body.is_end_stream());
         Poll::Ready(frame)
     }
 
