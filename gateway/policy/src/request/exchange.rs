@@ -64,8 +64,11 @@ pub struct Exchange<'a> {
     pub client: ClientAddress,
     /// The client's certificate, signed by an authority that the listener trusts.
     pub certificate: Option<&'a ClientCertificate>,
-    /// The present time, in microseconds since the Unix epoch.
+    /// The time at which the first policy began, in microseconds since the Unix epoch.
     pub now_us: u64,
+    /// When the last wait of any policy ended, in the same unit. `None` if none has waited. A
+    /// client can make the wait for its body last for minutes.
+    pub resumed_us: Option<u64>,
     /// When a majority last confirmed that the served config is the newest.
     pub lease: &'a Lease,
     /// The counters of rate limits.

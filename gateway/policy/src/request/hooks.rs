@@ -190,7 +190,7 @@ impl Hooks {
     }
 
     /// Makes the charges so far non-refundable, because the request causes work. The proxy calls
-    /// this for each policy that waits or reads the body.
+    /// this for each policy that reads the body, or waits and is no limit.
     pub fn settle_charges(&mut self) {
         self.settled = self.responses.len();
     }

@@ -81,6 +81,7 @@ impl<'a> Exchange<'a> {
             client: request.client,
             certificate: request.certificate,
             now_us: clock::unix_us(),
+            resumed_us: None,
             lease: environment.lease,
             rates: environment.rates,
             memory: environment.memory,

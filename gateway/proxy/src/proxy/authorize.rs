@@ -244,6 +244,10 @@ pub(crate) async fn run_policies<'p, 'e>(
             Ok(Verdict::Pass) => Ok(None),
             Ok(Verdict::Respond(response) | Verdict::Deny(_, response)) => Ok(Some(response)),
             Ok(wait) => {
+                // A limit that asks other nodes does no work for the request.
+                if !(policy.declaration().refunds_earlier_limits && matches!(wait, Verdict::Wait(_))) {
+                    exchange.hooks.settle_charges();
+                }
                 let mut deciding = Box::pin(decide(deadlines, exchange, wait, step));
                 poll_fn(|cx| panics::with_label("policy", name, || deciding.as_mut().poll(cx))).await
             }
@@ -269,24 +273,25 @@ pub(super) async fn decide<'e>(
     mut verdict: Verdict,
     mut step: impl FnMut(&mut Exchange<'e>, Option<Resume>) -> Result<Verdict, Refusal>,
 ) -> Result<Option<Box<Response<ResponseBody>>>, Refusal> {
-    exchange.hooks.settle_charges();
     for _ in 0..WAITS_MAX {
-        verdict = match verdict {
+        let resume = match verdict {
             Verdict::Pass => return Ok(None),
             Verdict::Respond(response) | Verdict::Deny(_, response) => return Ok(Some(response)),
             Verdict::Wait(waiting) => match deadlines.within(WAIT_MAX, waiting).await {
-                Some(resume) => step(exchange, Some(resume))?,
+                Some(resume) => Some(resume),
                 None => break,
             },
             Verdict::ReadBody(bytes_max) => {
                 read_body(exchange, bytes_max).await?;
-                step(exchange, None)?
+                None
             }
             Verdict::ReadBodyThen(bytes_max, resume) => {
                 read_body(exchange, bytes_max).await?;
-                step(exchange, Some(resume))?
+                Some(resume)
             }
         };
+        exchange.resumed_us = Some(base::clock::unix_us());
+        verdict = step(exchange, resume)?;
     }
     let text = "The request could not be checked in time. Try again later.";
     Err(Refusal::new(Code::Timeout, Reason::PolicyTimeout, text))
