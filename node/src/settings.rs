@@ -78,10 +78,9 @@ model::declare_settings! {
         pub(crate) admin_certificate: Option<Name> = optional(Node, values::object_name()),
         /// Serve the web console, and accept its cookie: `on` or `off`
         pub(crate) console: bool = setting(Node, switch(), "on"),
-        /// Keys that rate limits count at the same time, 1,000 to 16,777,216. Each key needs 100
-        /// bytes, and shared counts 6 MB for every 16 other nodes. Limits of up to 16 requests need
-        /// up to 170 bytes more for each key. Concurrency limits need 80 bytes more for each of at
-        /// most 131,072 keys
+        /// Keys that rate limits, quotas and concurrency limits count at the same time, 1,000 to
+        /// 16,777,216. With more, the least used ones are forgotten. A key in use needs 200 to 850
+        /// bytes
         pub(crate) rate_limit_keys: usize = setting(Memory, number_in(1_000..=16_777_216), "262144"),
         pub(crate) options: gateway::Options = group(),
         pub(crate) limits: gateway::Limits = group(),

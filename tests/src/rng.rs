@@ -37,7 +37,20 @@ impl Rng {
 
     /// Returns a random item of `items`, which must not be empty.
     pub fn choose<'a, T>(&mut self, items: &'a [T]) -> &'a T {
-        &items[usize::try_from(self.below(items.len() as u64)).unwrap_or_default()]
+        &items[self.index(items.len())]
+    }
+
+    /// Returns a random index from 0 to `length - 1`. `length` must not be 0.
+    pub fn index(&mut self, length: usize) -> usize {
+        usize::try_from(self.below(length as u64)).unwrap_or_default()
+    }
+
+    /// Returns a random duration from this range, in steps of a microsecond. Returns the start of
+    /// an empty range.
+    pub fn duration(&mut self, range: Range<Duration>) -> Duration {
+        let length = range.end.saturating_sub(range.start);
+        let length_us = u64::try_from(length.as_micros()).unwrap_or(u64::MAX);
+        range.start + Duration::from_micros(self.below(length_us.max(1)))
     }
 
     /// Returns a random duration from this range of milliseconds, which must not be empty.

@@ -5,7 +5,7 @@ pub use gateway_core::{
         budget::{Budget, Shortage},
         limits::Limits,
         packed::unpack,
-        rate_limits::{KeyName, QuotaPeriod, RateLimits},
+        rate_limits::RateLimits,
         task::spawn,
         timer::{cpu_time, millis},
     },

@@ -38,7 +38,7 @@ pub use gateway_core::{
         lease::{Lease, Moment},
         limits::{Http2Limits, Limits},
         packed::{pack, unpack},
-        rate_limits::{KeyName, Pushers, QuotaPeriod, RateLimits},
+        rate_limits::RateLimits,
     },
     tls::{CertificateInfo, ChallengeAnswer, Challenges, ClientCertificate, CrlInfo, client::describe_crls},
 };

@@ -1,120 +1,207 @@
-//! A sliding log: the times of the latest requests of a key with a small limit (docs/adr/0109).
+//! The sliding log of a key: the requests of all nodes that still count, in the order of time.
 //!
-//! A request counts for exactly one window from its own time. Each unit of its cost is one entry.
-//! Threads always replace the oldest entry, with a compare-and-swap. So two threads that want the
-//! last free request of a limit compete for the same entry, and only one thread gets it.
+//! Only the node that wrote an entry changes it, and each change makes the entry
+//! [newer](Entry::is_newer_than). Other nodes keep the newest version that they have seen. So
+//! reports may be late, repeated or forwarded (a state-based CRDT: Shapiro, Preguiça, Baquero and
+//! Zawirski, "A comprehensive study of convergent and commutative replicated data types", 2011).
 
-use std::{
-    ops::Range,
-    sync::atomic::{
-        AtomicU64,
-        Ordering::{AcqRel, Acquire, Relaxed},
-    },
-};
+use serde::{Deserialize, Serialize};
 
-use crate::{Rule, slot::CLOCK_LAG_US_MAX};
+use crate::{Node, Process, Timestamp};
 
-const ENTRIES: usize = Rule::SMALL_LIMIT_MAX as usize;
-
-/// The latest requests that any node has admitted for a key.
-#[derive(Debug, Default)]
-pub(crate) struct Log {
-    /// Microseconds since the Unix epoch, in no particular order. 0 marks an unused entry.
-    times: [AtomicU64; ENTRIES],
-    /// When this node last refused a request, in microseconds since the Unix epoch.
-    pub(crate) refused_at_us: AtomicU64,
+/// Whether the cost of an entry is final.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// The cost stays, even if its node is lost.
+    Charge,
+    /// A permit or a reservation. It ends with its requests, and so with its node.
+    Hold,
 }
 
-/// The entries of a log at one moment: the time and the index of each, oldest first.
-pub(crate) struct Entries([(u64, usize); ENTRIES]);
+/// Identifies an entry among those of its node. The lowest bit is its [`Kind`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EntryId(u32);
 
-impl Entries {
-    /// Returns the times that are later than `since_us`, oldest first.
-    pub(crate) fn after(&self, since_us: u64) -> impl DoubleEndedIterator<Item = u64> + '_ {
-        self.0.iter().map(|(at_us, _)| *at_us).filter(move |at_us| *at_us > since_us)
+impl EntryId {
+    /// Returns the id of an entry that its node writes at this time.
+    pub(crate) fn new(kind: Kind, at: Timestamp) -> Self {
+        #[expect(clippy::cast_possible_truncation, reason = "the lower bits tell entries apart")]
+        let time = at.as_micros() as u32;
+        Self(time << 1 | u32::from(kind == Kind::Hold))
     }
 
-    /// Returns the number of entries that are later than `since_us`.
-    pub(crate) fn count_after(&self, since_us: u64) -> u32 {
-        self.after(since_us).map(|_| 1).sum()
+    pub(crate) fn kind(self) -> Kind {
+        if self.0 & 1 == 1 { Kind::Hold } else { Kind::Charge }
+    }
+}
+
+/// One or more requests that one node has admitted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Entry {
+    /// The time of the first request. For the charges of a quota, the start of the process.
+    pub(crate) at: Timestamp,
+    pub(crate) node: Node,
+    pub(crate) id: EntryId,
+    /// The sum of the costs, less the refunds.
+    pub(crate) cost: u32,
+    /// For a charge, the number of refunds. For a hold, the sum of the released costs.
+    pub(crate) refunds: u32,
+}
+
+impl Entry {
+    /// Returns the entry of a process in a quota, without any cost.
+    pub(crate) fn for_process(process: Process) -> Self {
+        let id = EntryId::new(Kind::Charge, process.started_at);
+        Self { at: process.started_at, node: process.node, id, cost: 0, refunds: 0 }
     }
 
-    /// Returns the time until a request fits, which is when only the latest `limit - cost` entries are
-    /// still later than `since_us`.
-    pub(crate) fn wait_us(&self, cost: u32, limit: u32, since_us: u64, window_us: u64) -> u64 {
-        let Some(others) = limit.checked_sub(cost) else { return window_us };
-        // The clock of another thread or node may be ahead, but no wait is longer than the window.
-        self.after(since_us).nth_back(others as usize).map_or(1, |at_us| (at_us - since_us).min(window_us))
+    /// Returns the process of a charge in a quota.
+    pub(crate) fn process(&self) -> Process {
+        Process { node: self.node, started_at: self.at }
     }
+
+    pub(crate) fn is_local(&self) -> bool {
+        self.node == Node::LOCAL
+    }
+
+    pub(crate) fn is_hold(&self) -> bool {
+        self.id.kind() == Kind::Hold
+    }
+
+    /// True if this is a later version than `other`. Only a refund lowers the cost.
+    pub(crate) fn is_newer_than(&self, other: &Self) -> bool {
+        (self.refunds, self.cost) > (other.refunds, other.cost)
+    }
+}
+
+/// The entries of a key, oldest first.
+#[derive(Debug, Default)]
+pub(crate) struct Log {
+    entries: Vec<Entry>,
+    /// The sum of their costs.
+    used: u64,
 }
 
 impl Log {
-    /// Returns the entries. If the clock was set back, entries in the future count from now.
-    pub(crate) fn read(&self, now_us: u64) -> Entries {
-        let mut entries: [(u64, usize); ENTRIES] = std::array::from_fn(|index| {
-            let time = &self.times[index];
-            let at_us = time.load(Acquire);
-            let is_moved = at_us > now_us.saturating_add(CLOCK_LAG_US_MAX)
-                && time.compare_exchange(at_us, now_us, AcqRel, Relaxed).is_ok();
-            (if is_moved { now_us } else { at_us }, index)
-        });
-        entries.sort_unstable();
-        Entries(entries)
+    pub(crate) fn entries(&self) -> &[Entry] {
+        &self.entries
     }
 
-    /// Adds `cost` entries if at most `limit` entries are then later than `since_us`. Otherwise
-    /// adds none, and returns false.
-    pub(crate) fn reserve(&self, cost: u32, limit: u32, since_us: u64, now_us: u64) -> bool {
-        let mut added = 0;
-        loop {
-            let entries = self.read(now_us);
-            if entries.count_after(since_us).saturating_add(cost - added) > limit {
-                self.remove(added, now_us);
-                return false;
-            }
-            if added < cost && self.replace_oldest(&entries, now_us) {
-                added += 1;
-            }
-            if added == cost {
-                return true;
-            }
+    /// Returns the sum of all costs.
+    pub(crate) fn used(&self) -> u64 {
+        self.used
+    }
+
+    /// Returns the sum of the costs of the selected entries.
+    pub(crate) fn sum(&self, is_selected: impl Fn(&Entry) -> bool) -> u64 {
+        self.entries.iter().filter(|entry| is_selected(entry)).map(|entry| u64::from(entry.cost)).sum()
+    }
+
+    /// Returns the number of entries for which memory is allocated.
+    pub(crate) fn capacity(&self) -> usize {
+        self.entries.capacity()
+    }
+
+    pub(crate) fn get(&self, node: Node, id: EntryId) -> Option<Entry> {
+        self.position(node, id).map(|index| self.entries[index])
+    }
+
+    /// Stores an entry, unless the log has a newer version of it. Of two times for one entry, the
+    /// earlier one stays, because the delay of a report can only make a time later.
+    pub(crate) fn merge(&mut self, entry: Entry) {
+        let Some(index) = self.position(entry.node, entry.id) else { return self.insert(entry) };
+        let known = self.entries[index];
+        let newest = if entry.is_newer_than(&known) { entry } else { known };
+        self.used -= u64::from(known.cost);
+
+        if entry.at < known.at {
+            self.entries.remove(index);
+            self.insert(Entry { at: entry.at, ..newest });
+        } else {
+            self.entries[index] = Entry { at: known.at, ..newest };
+            self.used += u64::from(newest.cost);
         }
     }
 
-    /// Adds an entry even if that exceeds the limit. A full log keeps the latest entries, because
-    /// only they decide when the next request can pass.
-    pub(crate) fn add(&self, at_us: u64, now_us: u64) {
-        while !self.replace_oldest(&self.read(now_us), at_us) {}
-    }
-
-    /// Removes up to `cost` entries with this time.
-    pub(crate) fn remove(&self, cost: u32, at_us: u64) {
-        let mut left = cost;
-        for time in &self.times {
-            if left > 0 && time.compare_exchange(at_us, 0, AcqRel, Relaxed).is_ok() {
-                left -= 1;
-            }
+    /// Removes the first `count` entries.
+    pub(crate) fn remove_oldest(&mut self, count: usize) {
+        for entry in self.entries.drain(..count) {
+            self.used -= u64::from(entry.cost);
         }
     }
 
-    /// Removes the `cost` entries that are nearest to `at_us`, of those within `span_us`.
-    pub(crate) fn remove_nearest(&self, cost: u32, at_us: u64, span_us: &Range<u64>, now_us: u64) {
-        let mut entries = self.read(now_us).0.map(|(time_us, _)| time_us);
-        entries.sort_unstable_by_key(|time_us| time_us.abs_diff(at_us));
-        let within = entries.into_iter().filter(|time_us| span_us.contains(time_us));
-        within.take(cost as usize).for_each(|time_us| self.remove(1, time_us));
+    pub(crate) fn retain(&mut self, is_kept: impl FnMut(&Entry) -> bool) {
+        self.entries.retain(is_kept);
+        self.used = self.sum(|_| true);
     }
 
-    /// Removes all entries.
-    pub(crate) fn clear(&self) {
-        self.times.iter().for_each(|time| time.store(0, Relaxed));
-        self.refused_at_us.store(0, Relaxed);
+    /// Moves all later entries to this time.
+    pub(crate) fn clamp(&mut self, latest: Timestamp) {
+        for entry in &mut self.entries {
+            entry.at = entry.at.min(latest);
+        }
     }
 
-    /// Sets the oldest entry to `at_us`, unless it is later. Returns false if another thread has
-    /// changed that entry.
-    fn replace_oldest(&self, entries: &Entries, at_us: u64) -> bool {
-        let (oldest_us, index) = entries.0[0];
-        self.times[index].compare_exchange(oldest_us, oldest_us.max(at_us), AcqRel, Relaxed).is_ok()
+    /// Frees the memory of removed entries, if they were the majority.
+    pub(crate) fn shrink(&mut self) {
+        if self.entries.len() < self.entries.capacity() / 2 {
+            self.entries.shrink_to_fit();
+        }
+    }
+
+    fn position(&self, node: Node, id: EntryId) -> Option<usize> {
+        self.entries.iter().rposition(|entry| entry.id == id && entry.node == node)
+    }
+
+    fn insert(&mut self, entry: Entry) {
+        // Most keys have few entries, so doubling would waste much of the table's memory.
+        if self.entries.len() == self.entries.capacity() {
+            self.entries.reserve_exact((self.entries.len() / 4).max(1));
+        }
+        let index = self.entries.partition_point(|other| other.at <= entry.at);
+        self.entries.insert(index, entry);
+        self.used += u64::from(entry.cost);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn entry() -> impl Strategy<Value = Entry> {
+        (0_u64..50, 0_u64..3, 0_u32..4, any::<u32>(), 0_u32..3).prop_map(|(at, node, id, cost, refunds)| {
+            Entry {
+                at: Timestamp::from_micros(at),
+                node: Node::from_id(node),
+                id: EntryId(id),
+                cost,
+                refunds,
+            }
+        })
+    }
+
+    fn merge_all<'e>(entries: impl Iterator<Item = &'e Entry>) -> Log {
+        let mut log = Log::default();
+        for entry in entries {
+            log.merge(*entry);
+        }
+        log
+    }
+
+    proptest! {
+        #[test]
+        fn the_order_and_repetition_of_reports_do_not_matter(entries in prop::collection::vec(entry(), 0..40)) {
+            let forward = merge_all(entries.iter());
+            let backward = merge_all(entries.iter().rev().chain(&entries));
+
+            prop_assert!(forward.entries.is_sorted_by_key(|entry| entry.at));
+            prop_assert_eq!(forward.used(), forward.sum(|_| true));
+            prop_assert_eq!(forward.entries.len(), backward.entries.len());
+            for entry in &forward.entries {
+                prop_assert_eq!(backward.get(entry.node, entry.id), Some(*entry));
+            }
+        }
     }
 }

@@ -1,222 +1,185 @@
-//! The definition of a limit: the number of requests, the window or calendar period, and which
-//! nodes share it.
+//! The definition of a limit, and what a request asks of it.
 
-use crate::timeline::STEPS;
+use std::{num::NonZeroU64, time::Duration};
 
-/// Which nodes share a limit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub enum Scope {
-    /// All nodes that reach each other. Each side of a partition has the whole limit, less the usage
-    /// that it knows.
-    #[default]
-    Cluster,
-    /// Each node has the full limit for itself.
-    Node,
+use base::random::mix_bits;
+use serde::{Deserialize, Serialize};
+
+use crate::Timestamp;
+
+/// The digest of whatever is counted together, such as one consumer under one limit.
+///
+/// It must be the same on all nodes, and keyed with a secret, so that clients can't choose it.
+/// Rules with different spans need different keys.
+pub type Key = NonZeroU64;
+
+/// What a request asks of a limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Request {
+    /// The key that is charged.
+    pub key: Key,
+    /// The limit of the key. A changed limit keeps the counts.
+    pub rule: Rule,
+    /// How much of the limit the request uses. Most requests cost 1.
+    pub cost: u32,
 }
 
-/// A limit per time window (aligned to the Unix epoch) or for one calendar period. This crate
-/// identifies a calendar period only by its number.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+/// A limit, and for how long a request counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rule {
     limit: u32,
     span: Span,
-    scope: Scope,
+    policy: PolicyId,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-enum Span {
-    /// The length of the window in milliseconds.
-    Window(u32),
-    /// The number of the period.
-    Period(u32),
+/// For how long a request counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Span {
+    /// A rate limit: for one window from the time of the request.
+    Window {
+        /// The length of the window, in milliseconds.
+        length_ms: u32,
+        /// Which nodes count together.
+        scope: Scope,
+    },
+    /// A quota: until the end of a calendar period. All nodes count together.
+    Period(Period),
+    /// A concurrency limit: until the request ends.
+    InFlight(Scope),
 }
 
-/// The two scope bits of a packed rule: one above the limit, one above the window length.
-const SCOPE_BIT_OF_LIMIT: u32 = 1 << 31;
-const SCOPE_BIT_OF_WINDOW: u32 = 1 << 27;
-/// The assumed length of a calendar period: a hundred years, which never ends in practice.
-const PERIOD_US: u64 = 100 * 366 * 86_400_000_000;
+/// Which nodes count together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Scope {
+    /// All nodes that reach each other.
+    Cluster,
+    /// Each node has the whole limit for itself.
+    Node,
+}
+
+/// A calendar period, such as a month. Each period needs a key of its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Period {
+    /// The hour in which the period begins, counted from the Unix epoch.
+    pub number: u32,
+    /// The minute at which the period ends, counted from the Unix epoch.
+    pub ends_at_minute: u32,
+}
+
+impl Period {
+    /// How long after the end of a period nodes still report its counts.
+    pub const END_GRACE: Duration = Duration::from_secs(300);
+
+    /// Returns the end of the period.
+    pub fn ends_at(self) -> Timestamp {
+        Timestamp::EPOCH + Duration::from_mins(self.ends_at_minute.into())
+    }
+
+    /// True if the period ended so long ago that no node adds counts anymore.
+    pub fn is_over(self, now: Timestamp) -> bool {
+        self.ends_at() + Self::END_GRACE < now
+    }
+}
+
+/// The digest of a policy's name. Policies get equal parts of a full table.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct PolicyId(u32);
+
+impl PolicyId {
+    /// Returns the id of the policy with this name, which is the same on all nodes.
+    pub fn from_name(name: &str) -> Self {
+        let digest = name.bytes().fold(1, |digest, byte| mix_bits(digest ^ u64::from(byte)));
+        Self((digest >> 32) as u32)
+    }
+}
 
 impl Rule {
-    /// The maximum limit, in requests.
+    /// The maximum limit.
     pub const LIMIT_MAX: u32 = 1 << 30;
     /// The maximum window, in milliseconds: one day.
     pub const WINDOW_MS_MAX: u32 = 86_400_000;
-    /// The shortest window whose counts are kept through a restart, in milliseconds. A shorter
-    /// window is over by the time a node is back.
-    pub const LONG_WINDOW_MS_MIN: u32 = 10_000;
-    /// The maximum of a [small](Self::is_small) limit, in requests.
-    pub const SMALL_LIMIT_MAX: u32 = 16;
-    /// The bits that [`Self::pack`] leaves unused in the second word.
-    pub(crate) const FREE_BITS: u32 = !((SCOPE_BIT_OF_WINDOW << 1) - 1);
+    /// The shortest window whose counts are kept through a restart. A shorter window is over by the
+    /// time a node is back.
+    const LONG_WINDOW_MIN: Duration = Duration::from_secs(10);
 
-    /// Creates a limit for a time window that all nodes share. Returns `None` if a number is 0 or
-    /// too large.
-    pub fn new(limit: u32, window_ms: u32) -> Option<Self> {
-        let fits = (1..=Self::LIMIT_MAX).contains(&limit) && (1..=Self::WINDOW_MS_MAX).contains(&window_ms);
-        fits.then_some(Self { limit, span: Span::Window(window_ms), scope: Scope::Cluster })
+    /// Creates a rule. Returns `None` if the limit or the window is 0 or too large.
+    pub fn new(limit: u32, span: Span, policy: PolicyId) -> Option<Self> {
+        Some(Self { limit, span, policy }).filter(|rule| rule.is_valid())
     }
 
-    /// Creates a limit for one calendar period that all nodes share. Returns `None` if a number is
-    /// 0 or too large.
-    ///
-    /// Periods do not slide: usage of one period does not count in the next. Each period needs a
-    /// key of its own.
-    pub fn for_period(limit: u32, number: u32) -> Option<Self> {
-        let fits = (1..=Self::LIMIT_MAX).contains(&limit) && (1..SCOPE_BIT_OF_WINDOW).contains(&number);
-        fits.then_some(Self { limit, span: Span::Period(number), scope: Scope::Cluster })
+    /// True if [`Self::new`] accepts the numbers. Peers may send any.
+    pub(crate) fn is_valid(self) -> bool {
+        let has_valid_span = match self.span {
+            Span::Window { length_ms, .. } => (1..=Self::WINDOW_MS_MAX).contains(&length_ms),
+            Span::Period(_) | Span::InFlight(_) => true,
+        };
+        has_valid_span && (1..=Self::LIMIT_MAX).contains(&self.limit)
     }
 
-    /// Sets which nodes share the limit. Has no effect on calendar periods: all nodes share them.
-    pub fn with_scope(self, scope: Scope) -> Self {
-        match self.span {
-            Span::Window(_) => Self { scope, ..self },
-            Span::Period(_) => self,
-        }
+    /// Returns the same limit for another calendar period.
+    pub fn for_period(self, period: Period) -> Self {
+        Self { span: Span::Period(period), ..self }
     }
 
-    /// Returns the number of the calendar period, or `None` for a time window.
-    pub fn period(self) -> Option<u32> {
-        match self.span {
-            Span::Window(_) => None,
-            Span::Period(number) => Some(number),
-        }
-    }
-
-    /// Returns the number of requests that may be admitted in a window or period.
+    /// Returns the maximum sum of the costs that count at one time.
     pub fn limit(self) -> u32 {
         self.limit
     }
 
-    /// Returns the length of the window in milliseconds, or 0 for a calendar period.
-    pub fn window_ms(self) -> u32 {
-        match self.span {
-            Span::Window(window_ms) => window_ms,
-            Span::Period(_) => 0,
-        }
+    /// Returns for how long a request counts.
+    pub fn span(self) -> Span {
+        self.span
     }
 
-    /// True for a time window of at least [`Self::LONG_WINDOW_MS_MIN`].
-    pub fn has_long_window(self) -> bool {
-        self.window_ms() >= Self::LONG_WINDOW_MS_MIN
+    /// Returns the policy that has the limit.
+    pub fn policy(self) -> PolicyId {
+        self.policy
     }
 
-    /// True for a time window with a limit of at most [`Self::SMALL_LIMIT_MAX`]. Each request then
-    /// counts for exactly one window from its own time. With larger limits, it counts from the
-    /// start of its thirtieth of the window.
-    pub fn is_small(self) -> bool {
-        self.limit <= Self::SMALL_LIMIT_MAX && self.period().is_none()
-    }
-
-    /// True if records carry the rule, because nodes without requests for the key need it too.
-    pub(crate) fn is_in_records(self) -> bool {
-        self.has_long_window() || self.is_small()
-    }
-
-    /// Returns which nodes share the limit.
+    /// Returns which nodes count together.
     pub fn scope(self) -> Scope {
-        self.scope
-    }
-
-    /// Returns the length of the window in microseconds. For a calendar period, this is practically
-    /// infinite.
-    pub(crate) fn window_us(self) -> u64 {
         match self.span {
-            Span::Window(window_ms) => u64::from(window_ms) * 1_000,
-            Span::Period(_) => PERIOD_US,
+            Span::Window { scope, .. } | Span::InFlight(scope) => scope,
+            Span::Period(_) => Scope::Cluster,
         }
     }
 
-    /// Returns the time until the window ends, in microseconds. For a calendar period, this is
-    /// practically infinite.
-    pub fn remaining_us(self, now_us: u64) -> u64 {
+    /// Returns the length of the window, if this is a rate limit.
+    pub fn window(self) -> Option<Duration> {
         match self.span {
-            Span::Window(_) => self.window_us() - now_us % self.window_us(),
-            Span::Period(_) => PERIOD_US,
+            Span::Window { length_ms, .. } => Some(Duration::from_millis(length_ms.into())),
+            Span::Period(_) | Span::InFlight(_) => None,
         }
     }
 
-    /// Returns the number of the window at this time, and the step within it, which is below [`STEPS`].
-    pub(crate) fn window(self, now_us: u64) -> (u32, u32) {
-        if let Span::Period(number) = self.span {
-            return (number, 0);
+    /// Returns the calendar period, if this is a quota.
+    pub fn period(self) -> Option<Period> {
+        match self.span {
+            Span::Period(period) => Some(period),
+            Span::Window { .. } | Span::InFlight(_) => None,
         }
-        let length = self.window_us();
-        // With windows of 1 ms, the number wraps around after 49 days. This is harmless, because a
-        // window is only compared with its neighbours.
-        #[expect(clippy::cast_possible_truncation, reason = "the number may wrap around")]
-        let (number, step) = ((now_us / length) as u32, (now_us % length * u64::from(STEPS) / length) as u32);
-        (number, step)
     }
 
-    /// Returns the start of the step that comes `steps` after the step of `now_us`.
-    pub(crate) fn step_start_us(self, now_us: u64, steps: u64) -> u64 {
-        let (length, step) = (self.window_us(), u64::from(self.window(now_us).1) + steps);
-        now_us - now_us % length + (step * length).div_ceil(STEPS.into())
+    /// True for a concurrency limit.
+    pub fn is_in_flight(self) -> bool {
+        matches!(self.span, Span::InFlight(_))
     }
 
-    /// Packs the rule into two words. The upper four bits of the second word are left free for
-    /// flags.
-    pub(crate) fn pack(self) -> [u32; 2] {
-        let (limit_bit, span_bit, span) = match (self.span, self.scope) {
-            (Span::Window(window_ms), Scope::Cluster) => (0, 0, window_ms),
-            (Span::Window(window_ms), Scope::Node) => (0, SCOPE_BIT_OF_WINDOW, window_ms),
-            (Span::Period(number), _) => (SCOPE_BIT_OF_LIMIT, SCOPE_BIT_OF_WINDOW, number),
-        };
-        [self.limit | limit_bit, span | span_bit]
-    }
-
-    /// Reads a packed rule and ignores the free bits. Returns `None` if the words contain no valid
-    /// rule.
-    pub(crate) fn unpack([limit, window]: [u32; 2]) -> Option<Self> {
-        let window = window & !Self::FREE_BITS;
-        let bits = (limit & SCOPE_BIT_OF_LIMIT != 0, window & SCOPE_BIT_OF_WINDOW != 0);
-        let (limit, span) = (limit & !SCOPE_BIT_OF_LIMIT, window & !SCOPE_BIT_OF_WINDOW);
-        let scope = match bits {
-            // Version 0.2.0 sets the first bit for `on_partition: local`.
-            (_, false) => Scope::Cluster,
-            (false, true) => Scope::Node,
-            (true, true) => return Self::for_period(limit, span),
-        };
-        Some(Self::new(limit, span)?.with_scope(scope))
+    /// True for a rate limit whose counts are kept through a restart, and can be reset.
+    pub fn has_long_window(self) -> bool {
+        self.window().is_some_and(|window| window >= Self::LONG_WINDOW_MIN)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
-
-    proptest! {
-        #[test]
-        fn a_rule_survives_packing(
-            limit in 1..=Rule::LIMIT_MAX,
-            window_ms in 1..=Rule::WINDOW_MS_MAX,
-            scope in prop::sample::select(vec![Scope::Cluster, Scope::Node]),
-            other in any::<u32>(),
-        ) {
-            let rule = Rule::new(limit, window_ms).unwrap().with_scope(scope);
-            let [limit, window] = rule.pack();
-            prop_assert_eq!(window & Rule::FREE_BITS, 0);
-            prop_assert_eq!(Rule::unpack([limit, window | other & Rule::FREE_BITS]), Some(rule));
-            let period = Rule::for_period(rule.limit(), rule.window_ms()).unwrap();
-            let [limit, number] = period.pack();
-            prop_assert_eq!(Rule::unpack([limit, number | other & Rule::FREE_BITS]), Some(period.with_scope(scope)));
-            prop_assert_eq!(period.period(), Some(rule.window_ms()));
-        }
-    }
-
-    #[test]
-    fn a_local_rule_of_an_older_node_is_a_rule_of_the_cluster() {
-        assert_eq!(Rule::unpack([SCOPE_BIT_OF_LIMIT | 10, 1_000]), Rule::new(10, 1_000));
-    }
 
     #[test]
     fn invalid_numbers_are_refused() {
-        for (limit, window_ms) in [(0, 1), (1, 0), (Rule::LIMIT_MAX + 1, 1), (1, Rule::WINDOW_MS_MAX + 1)] {
-            assert_eq!(Rule::new(limit, window_ms), None);
+        for (limit, length_ms) in [(0, 1), (1, 0), (Rule::LIMIT_MAX + 1, 1), (1, Rule::WINDOW_MS_MAX + 1)] {
+            let span = Span::Window { length_ms, scope: Scope::Cluster };
+            assert_eq!(Rule::new(limit, span, PolicyId::default()), None);
         }
-        assert_eq!(Rule::unpack([0, 0]), None);
     }
 }

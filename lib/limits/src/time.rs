@@ -1,44 +1,60 @@
-//! 32-bit timestamps, which keep the counters small.
+//! Points in time.
 
-/// A timestamp with a resolution of 128 µs that wraps around after six days. Two ticks can be
-/// compared if they are at most three days apart, which is longer than two windows of the maximum
-/// length.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Tick(pub(crate) u32);
+use std::{
+    ops::{Add, Sub},
+    time::Duration,
+};
 
-/// The length of a tick is 2^7 µs.
-const TICK_BITS: u32 = 7;
+use serde::{Deserialize, Serialize};
 
-impl Tick {
-    /// Converts a time in microseconds since the Unix epoch.
-    pub(crate) fn at(now_us: u64) -> Self {
-        #[expect(clippy::cast_possible_truncation, reason = "the number may wrap around")]
-        Self((now_us >> TICK_BITS) as u32)
+/// A point in time, with a resolution of one microsecond. Its arithmetic saturates.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Timestamp(u64);
+
+impl Timestamp {
+    /// The Unix epoch, which is the earliest time.
+    pub const EPOCH: Self = Self(0);
+    /// A time that never comes.
+    pub(crate) const NEVER: Self = Self(u64::MAX);
+
+    /// Converts microseconds since the Unix epoch.
+    pub const fn from_micros(micros: u64) -> Self {
+        Self(micros)
     }
 
-    /// Returns the microseconds from `other` to this tick. Negative if `other` is later.
-    pub(crate) fn after_us(self, other: Self) -> i64 {
-        i64::from(self.0.wrapping_sub(other.0).cast_signed()) << TICK_BITS
+    /// Returns the time by the clock of this process. The limiter itself never calls this.
+    pub fn now() -> Self {
+        Self(base::clock::unix_us())
     }
 
-    /// Returns the microseconds since `earlier`, or 0 if `earlier` is in fact later.
-    pub(crate) fn since_us(self, earlier: Self) -> u64 {
-        u64::try_from(self.after_us(earlier)).unwrap_or_default()
+    /// Returns the microseconds since the Unix epoch.
+    pub const fn as_micros(self) -> u64 {
+        self.0
+    }
+
+    /// Returns the time since `earlier`, or zero if `earlier` is in fact later.
+    pub fn since(self, earlier: Self) -> Duration {
+        Duration::from_micros(self.0.saturating_sub(earlier.0))
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+impl Add<Duration> for Timestamp {
+    type Output = Self;
 
-    #[test]
-    fn ticks_are_compared_correctly_after_a_wraparound() {
-        let end = (u64::from(u32::MAX) << TICK_BITS) + 127;
-        assert_eq!(Tick::at(end + 1_000).since_us(Tick::at(end - 1_000)), 1_920);
-        assert_eq!(Tick::at(5_000).since_us(Tick::at(0)), 4_992);
-        assert_eq!(Tick::at(0).since_us(Tick::at(5_000)), 0);
-        assert_eq!(Tick::at(0).after_us(Tick::at(5_000)), -4_992);
-        let two_days = 2 * 86_400_000_000;
-        assert_eq!(Tick::at(end + two_days).since_us(Tick::at(end)) >> 20, two_days >> 20);
+    fn add(self, duration: Duration) -> Self {
+        Self(self.0.saturating_add(micros(duration)))
     }
+}
+
+impl Sub<Duration> for Timestamp {
+    type Output = Self;
+
+    fn sub(self, duration: Duration) -> Self {
+        Self(self.0.saturating_sub(micros(duration)))
+    }
+}
+
+/// Returns the whole microseconds of a duration, or `u64::MAX` if it has more.
+pub(crate) fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }

@@ -237,14 +237,14 @@ pub struct LimitReportItem {
     /// True if each node applies the limit separately.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub each_node: bool,
-    /// The number of requests that were admitted in the current window by all nodes that share the
-    /// limit.
+    /// The number of requests that were admitted within the last window, by all nodes that share
+    /// the limit.
     pub admitted: u64,
-    /// The number of requests that remain in the current window.
+    /// The number of requests that the limit has room for.
     pub remaining: u32,
     /// Requests that the responding node has refused since it started to track the key.
     pub refused: u32,
-    /// The number of admitted requests in the current window by node.
+    /// The number of admitted requests within the last window, by node.
     pub nodes: Vec<NodeCount>,
 }
 

@@ -160,7 +160,8 @@ mod tests {
         Change { base: Revision(0), ops: vec![Op::Put { kind: Kind::Policy, name, doc }] }
     }
 
-    /// Returns a policy of each type of limit, with this value of `on_partition`. The quota is last.
+    /// Returns a policy of each type of limit, with this value of `on_partition`. The quota is
+    /// last.
     fn limits(on_partition: &str) -> [serde_json::Value; 3] {
         [
             json!({"type": "concurrency", "limit": 1, "on_partition": on_partition}),

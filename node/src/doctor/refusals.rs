@@ -110,8 +110,8 @@ pub(super) fn check_connections(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
     vec![FoundProblem::new(ProblemKind::LimitRefuses, "", what, clients, next)]
 }
 
-/// Returns the refused share of the last minute, if it is more than half, and the refusals have lasted
-/// that long. `count` returns the attempts in a range of Unix seconds.
+/// Returns the refused share of the last minute, if it is more than half, and the refusals have
+/// lasted that long. `count` returns the attempts in a range of Unix seconds.
 fn find_lasting_share(count: impl Fn(Range<u64>) -> Attempts, now_s: u64) -> Option<f64> {
     let from_s = now_s.saturating_sub(WINDOW_S);
     let window = count(from_s..now_s);

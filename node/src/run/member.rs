@@ -175,8 +175,7 @@ async fn start_member(
     }
 
     let (limits, roles, members) = (counters.view(), consensus.clone(), consensus.clone());
-    counters.follow(consensus.usage(), cluster.borrow().nodes.len());
-    counters.follow_roles(move || Roles::read(&roles));
+    counters.begin(move || Roles::read(&roles));
     let starting = Gossip::start(
         identity.node_id,
         &identity.cluster_id,

@@ -45,10 +45,6 @@ use crate::{
     traffic::{self, Traffic},
 };
 
-/// The maximum number of rate limit keys that nodes count together. For any other key, each node
-/// admits the whole limit, less the usage that it knows.
-const SHARED_KEYS_MAX: usize = 8_192;
-
 /// Opens the storage. While the disk accepts no writes, a member serves clients from its last
 /// config. Returns `Break` if the process receives a signal to stop during that time.
 pub(super) async fn open_storage(
@@ -234,17 +230,16 @@ fn share_rate_limits(
     storage: &Storage,
     registry: &Registry,
 ) -> anyhow::Result<Counters> {
-    let keys = settings.rate_limit_keys;
-    let (rates, pushers) = gateway::RateLimits::new(limits::Settings {
-        keys,
-        shared_keys: SHARED_KEYS_MAX.min(keys),
-        peers: counters::NUMBERS_MAX,
-        seed: u64::from_be_bytes(tokens::random()),
-    });
-    let mut counters = Counters::new(rates.clone(), pushers, registry).context("metrics of rate limits")?;
-    // The usage of quotas is on the disk, so it is known before clients are served.
-    counters.follow(storage.usage(), storage.cluster().borrow().nodes.len());
-    counters.restore(&counters::windows::load(&settings.data));
+    let seed = u64::from_be_bytes(tokens::random());
+    let rates = gateway::RateLimits::new(limits::Settings { keys: settings.rate_limit_keys, seed });
+    let has_members = storage.cluster().borrow().nodes.len() > 1;
+    let counters = Counters::new(rates.clone(), has_members, registry).context("metrics of rate limits")?;
+
+    // These counts are on the disk, so they are known before clients are served.
+    let view = counters.view();
+    view.set_usage(storage.usage().borrow().clone());
+    view.load_windows(&settings.data);
+
     proxy.rate_limits = rates;
     Ok(counters)
 }

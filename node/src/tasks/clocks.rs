@@ -9,9 +9,11 @@ use std::{
 use base::clock;
 use futures::future::join_all;
 use gateway::Registry;
+use limits::{Limiter, Timestamp};
 use model::NodeId;
 use policy::cluster::ANSWER_TIMEOUT;
 use prometheus::{GaugeVec, Opts};
+use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
 
 use crate::cluster::{
@@ -45,12 +47,13 @@ pub(crate) fn register_metric(registry: &Registry) -> Result<GaugeVec, prometheu
 
 /// Sets the time of this process and publishes `clocks`, for as long as this node is a member.
 pub(crate) async fn keep_time(member: Arc<Member>, clocks: watch::Sender<Clocks>, gauge: GaugeVec) {
-    let (me, limits) = (member.identity.node_id, &member.limits);
+    let me = member.identity.node_id;
+    let limiter = &member.limits.limiter;
     clock::set(clock::system_time());
     // A node that has just joined learns the other members from the log.
     let _ = member.consensus.cluster().wait_for(|cluster| cluster.nodes.contains_key(&me)).await;
     let (mut keeper, mut reported) = (Timekeeper::new(Instant::now()), BTreeSet::new());
-    let mut before_last_step = Vec::new();
+    let mut suspended = suspended_time();
     loop {
         let readings = read_clocks(&member).await;
         let (source, compared) = keeper.decide(&readings, Instant::now());
@@ -59,18 +62,15 @@ pub(crate) async fn keep_time(member: Arc<Member>, clocks: watch::Sender<Clocks>
             Source::System => readings.own_ms,
             Source::Running(ms) => ms,
         };
+        let suspended_before = std::mem::replace(&mut suspended, suspended_time());
+        if step_ms != 0 {
+            step(step_ms, suspended.saturating_sub(suspended_before), limiter);
+        }
         if step_ms.unsigned_abs() > TOLERANCE_MS {
-            // All clocks may be wrong for a while. Then the next step returns to these windows.
-            let view = limits.clone();
-            let counts = panics::spawn_blocking(move || view.own_windows()).await.unwrap_or_default();
-            step(step_ms);
-            limits.learn(vec![(limits.start(), std::mem::replace(&mut before_last_step, counts))]).await;
             tracing::warn!(
                 forward_ms = step_ms,
                 "this node has changed the time that it uses, to follow most clocks"
             );
-        } else if step_ms != 0 {
-            step(step_ms);
         }
         gauge.reset();
         for (node, ahead_ms) in &compared.offsets {
@@ -124,9 +124,20 @@ fn system_clock_ahead_ms() -> i64 {
 }
 
 /// Moves the time of this process forward by this many milliseconds.
-fn step(ms: i64) {
-    let (now, length) = (clock::unix_time(), Duration::from_millis(ms.unsigned_abs()));
-    clock::set(if ms > 0 { now.saturating_add(length) } else { now.saturating_sub(length) });
+/// `suspended` is the part of the step that has really passed.
+fn step(ms: i64, suspended: Duration, limiter: &Limiter) {
+    let from = Timestamp::now();
+    let length = Duration::from_millis(ms.unsigned_abs());
+    let to = if ms > 0 { from + length } else { from - length };
+    clock::set(to.since(Timestamp::EPOCH));
+    limiter.step_clock(from + suspended, to);
+}
+
+/// Returns how long the machine was suspended since its boot. The monotonic clock stood still then.
+fn suspended_time() -> Duration {
+    let read = |clock| Duration::try_from(clock_gettime(clock)).unwrap_or_default();
+    let awake = read(ClockId::Monotonic);
+    read(ClockId::Boottime).saturating_sub(awake)
 }
 
 /// Returns once the system clock is no longer `ahead_ms` ahead of the time of this process.

@@ -8,18 +8,14 @@
 use std::{sync::Arc, time::Duration};
 
 use base::clock;
+use limits::Period;
 use model::{Usage, cluster::ClusterChange};
 use raft::Consensus;
 use tokio::sync::watch;
 
 use crate::{
     background::every,
-    cluster::{
-        clocks::Clocks,
-        counters::{PERIOD_END_GRACE_S, View},
-        member::Member,
-    },
-    tokens,
+    cluster::{clocks::Clocks, counters::View, member::Member},
 };
 
 /// The time between two reports.
@@ -48,15 +44,14 @@ async fn round(member: &Member, clocks: &watch::Receiver<Clocks>) {
         delete(&member.consensus, deletions(&committed, &clocks, clock::unix_s())).await;
     }
     report(&member.consensus, &member.limits).await;
-    if clocks.is_settled {
-        member.limits.end_periods(&committed);
-    }
 }
 
 /// Passes each change of the committed usage to the limiter at once.
 pub(crate) async fn follow(mut usage: watch::Receiver<Usage>, view: Arc<View>) {
+    usage.mark_changed();
     while usage.changed().await.is_ok() {
-        view.seed_now();
+        let committed = usage.borrow_and_update().clone();
+        view.set_usage(committed);
     }
 }
 
@@ -66,7 +61,7 @@ fn deletions(usage: &Usage, clocks: &Clocks, now_s: u64) -> Vec<u64> {
     let needs_room = usage.is_full() && clocks.is_reliable();
     let old = usage.iter().filter(|used| {
         clocks.is_settled && used.expires_at_s() < now_s
-            || needs_room && used.ends_at_s.saturating_add(PERIOD_END_GRACE_S) < now_s
+            || needs_room && used.ends_at_s.saturating_add(Period::END_GRACE.as_secs()) < now_s
     });
     let mut old: Vec<(u64, u64)> = old.map(|used| (used.expires_at_s(), used.key)).collect();
     old.sort_unstable();
@@ -91,13 +86,8 @@ pub(crate) async fn report_last(consensus: &Consensus, view: &View) {
 
 /// Reports the counts that are not in the Raft log yet.
 async fn report(consensus: &Consensus, view: &View) {
-    let committed = consensus.usage().borrow().clone();
-    let unreported = view.unreported(&committed);
-    // If there are too many keys for one round, each round starts at a random report, so that every
-    // key gets its turn.
-    let reports = unreported.len().div_ceil(ITEMS_MAX);
-    let skipped = if reports > REPORTS_MAX { usize::from(tokens::random::<1>()[0]) % reports } else { 0 };
-    for items in unreported.chunks(ITEMS_MAX).cycle().skip(skipped).take(reports.min(REPORTS_MAX)) {
+    let unreported = view.unreported(REPORTS_MAX * ITEMS_MAX);
+    for items in unreported.chunks(ITEMS_MAX).take(REPORTS_MAX) {
         if let Err(error) = consensus.report_usage(items.to_vec(), TIMEOUT).await {
             // The next round reports these counts again. Until then the nodes know them from
             // gossip.

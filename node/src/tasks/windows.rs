@@ -11,11 +11,7 @@ use futures::future::join_all;
 use model::NodeId;
 use tokio::{sync::watch, time::sleep};
 
-use crate::cluster::{
-    clocks::Clocks,
-    counters::windows::{self, GetWindows},
-    member::Member,
-};
+use crate::cluster::{clocks::Clocks, counters::windows::GetWindows, member::Member};
 
 /// Time limit for a member to begin its answer.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -24,20 +20,21 @@ const BACKOFF: Backoff = Backoff { base: Duration::from_millis(250), max: Durati
 /// before this one started.
 const SECOND_ROUND_AFTER: Duration = Duration::from_secs(3);
 
-/// Learns the counts now, and again after each step of the time: by a wrong time, they belonged to
-/// other windows. `data` is the data directory.
+/// Learns the counts now, and again after each step of the time: by a wrong time, they may have
+/// seemed expired. `data` is the data directory.
 pub(crate) async fn catch_up(member: Arc<Member>, data: PathBuf, mut clocks: watch::Receiver<Clocks>) {
     if clocks.wait_for(|clocks| clocks.is_compared).await.is_err() {
         return;
     }
+    // Only the first step corrects the time at the start. After a later one, the file would seem
+    // younger.
+    if clocks.borrow().steps > 0 {
+        let _ = member.limits.clone().scan(move |view| view.load_windows(&data)).await;
+    }
+
     loop {
         let steps = clocks.borrow().steps;
         let learning = async {
-            if steps > 0 {
-                let data = data.clone();
-                let saved = panics::spawn_blocking(move || windows::load(&data)).await.unwrap_or_default();
-                member.limits.learn(vec![(member.limits.start(), saved)]).await;
-            }
             // Members that this node remembers as stopped may be running again.
             let mut members: Vec<NodeId> =
                 member.consensus.cluster().borrow().nodes.keys().copied().collect();
@@ -84,6 +81,5 @@ async fn ask(member: &Member, node: NodeId) -> bool {
     let answer = member.ask_one(node, &GetWindows(member.identity.node_id), TIMEOUT).await;
     let answer = answer.inspect_err(|error| tracing::debug!(%node, %error, "a member has sent no counts"));
     let Ok(answer) = answer else { return false };
-    member.limits.learn_answer(answer).await;
-    true
+    member.limits.clone().scan(move |view| view.learn_windows(answer)).await.is_ok()
 }

@@ -6,11 +6,11 @@ mod adaptive;
 use std::sync::Arc;
 
 use http::{HeaderValue, header};
-use limits::{Acquired, Bounds, ConcurrencyLimit};
+use limits::{Bounds, Key, KeyName, LimitName, PolicyId, Request, Rule, Span};
 use model::{Code, Name};
 use policy::{
     BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Stage, Verdict,
-    Violations, support::KeyName,
+    Violations,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -20,11 +20,14 @@ use crate::{
     partition::{self, By, Partition, Property, group_with_own_counters},
     reasons,
     refused::{CustomRefusal, RefusalSpec},
+    reservation::{Reserved, Reserving, hold},
     scope::{Counting, OnPartition, read_on_partition},
 };
 
 /// The counter kind for concurrency limits. It is distinct, because no window has length 0.
 const IN_FLIGHT: u32 = 0;
+/// The maximum limit.
+const LIMIT_MAX: u32 = Rule::LIMIT_MAX - 1;
 /// The value of `Retry-After` in seconds. It is a guess, because nobody knows when another request
 /// will end.
 const RETRY_AFTER_S: u64 = 1;
@@ -41,7 +44,7 @@ const REDUCED_CAPACITY: (&str, &str) = (
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
     /// The maximum number of requests in flight.
-    #[schemars(range(min = 1, max = ConcurrencyLimit::LIMIT_MAX))]
+    #[schemars(range(min = 1, max = LIMIT_MAX))]
     limit: Option<u32>,
     /// Find the limit by measuring how long the upstream takes to answer. Each node does this by
     /// itself. Not with `limit`, `by`, `scope` or `on_partition`.
@@ -63,7 +66,7 @@ pub(crate) struct Spec {
 }
 
 /// A limit that follows the response times of the upstream.
-#[derive(Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(inline)]
 struct AdaptiveSpec {
@@ -73,7 +76,7 @@ struct AdaptiveSpec {
     min: u32,
     /// The highest limit. At least `min`.
     #[serde(default = "max_default")]
-    #[schemars(range(min = 1, max = ConcurrencyLimit::LIMIT_MAX))]
+    #[schemars(range(min = 1, max = LIMIT_MAX))]
     max: u32,
     /// How many times slower than usual the upstream may get before the limit falls.
     #[serde(default = "tolerance_default")]
@@ -93,17 +96,30 @@ fn tolerance_default() -> f64 {
     1.5
 }
 
+/// The policy type. It compiles to a [`FixedLimit`] or an [`AdaptiveLimit`].
+pub(crate) struct Concurrency;
+
+/// A limit that the config sets. A request that waits for other nodes keeps a clone.
+#[derive(Debug, Clone)]
+struct FixedLimit(Arc<Fixed>);
+
 #[derive(Debug)]
-pub(crate) struct Concurrency {
-    name: Name,
-    limit: Limit,
+struct Fixed {
+    policy: Name,
+    name: Arc<LimitName>,
+    by: Box<[Property]>,
+    group: Option<Name>,
+    rule: Rule,
+    on_partition: OnPartition,
     refused: CustomRefusal,
 }
 
+/// A limit that each node finds for each route.
 #[derive(Debug)]
-enum Limit {
-    Fixed { by: Box<[Property]>, group: Option<Name>, limit: ConcurrencyLimit, on_partition: OnPartition },
-    Adaptive(Bounds, Arc<AdaptiveLimits>),
+struct AdaptiveLimit {
+    bounds: Bounds,
+    limits: Arc<AdaptiveLimits>,
+    refused: CustomRefusal,
 }
 
 impl PolicyType for Concurrency {
@@ -114,36 +130,57 @@ impl PolicyType for Concurrency {
     type Spec = Spec;
 
     fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
-        let mut violations = Violations::default();
-        let limit = match (spec.limit, &spec.adaptive) {
-            (Some(limit), None) => {
-                let by = partition::compile(spec.by.unwrap_or_default(), "by", &mut violations);
-                let scope = spec.scope.unwrap_or_default().compile(spec.on_partition, &mut violations);
-                let limit = ConcurrencyLimit::new(limit, scope);
-                let group = group_with_own_counters(&by, context.group);
-                let on_partition = spec.on_partition.unwrap_or_default();
-                limit.map(|limit| Limit::Fixed { by, group, limit, on_partition })
-            }
-            (None, Some(adaptive)) => {
-                let fixed = [spec.by.is_some(), spec.scope.is_some(), spec.on_partition.is_some()];
-                for (field, _) in
-                    ["by", "scope", "on_partition"].into_iter().zip(fixed).filter(|(_, is_there)| *is_there)
-                {
-                    let message =
-                        "needs a fixed limit: adaptive limits are found by each node for each route";
-                    violations.add(field, message.to_owned());
-                }
-                let bounds = adaptive.compile("adaptive", &mut violations);
-                Some(Limit::Adaptive(bounds, context.stats.extension()))
-            }
+        match (spec.limit, spec.adaptive) {
+            (Some(limit), None) => spec.build_fixed(limit, context),
+            (None, Some(adaptive)) => spec.build_adaptive(adaptive, context),
             (Some(_), Some(_)) | (None, None) => {
+                let mut violations = Violations::default();
                 violations.add("", "needs either limit or adaptive".to_owned());
-                None
+                violations.require(None)
             }
+        }
+    }
+}
+
+impl Spec {
+    fn build_fixed(self, limit: u32, context: BuildContext<'_>) -> BuildResult {
+        let mut violations = Violations::default();
+        let by = partition::compile(self.by.unwrap_or_default(), "by", &mut violations);
+        let scope = self.scope.unwrap_or_default().compile(self.on_partition, &mut violations);
+        let rule = Rule::new(limit, Span::InFlight(scope), PolicyId::from_name(context.name.as_str()));
+        let refused = self.refusal.compile("refusal", &mut violations);
+        let (rule, refused) = violations.require(rule.zip(refused))?;
+
+        let fixed = Fixed {
+            policy: context.name.clone(),
+            name: Arc::new(LimitName { policy: context.name.to_string(), limit: None }),
+            group: group_with_own_counters(&by, context.group),
+            by,
+            rule,
+            on_partition: self.on_partition.unwrap_or_default(),
+            refused,
         };
-        let refused = spec.refusal.compile("refusal", &mut violations);
-        let (limit, refused) = violations.require(limit.zip(refused))?;
-        Ok(Arc::new(Concurrency { name: context.name.clone(), limit, refused }))
+        Ok(Arc::new(FixedLimit(Arc::new(fixed))))
+    }
+
+    fn build_adaptive(self, adaptive: AdaptiveSpec, context: BuildContext<'_>) -> BuildResult {
+        let mut violations = Violations::default();
+        let fields = [
+            ("by", self.by.is_some()),
+            ("scope", self.scope.is_some()),
+            ("on_partition", self.on_partition.is_some()),
+        ];
+        for (field, is_set) in fields {
+            if is_set {
+                let message = "needs a fixed limit: adaptive limits are found by each node for each route";
+                violations.add(field, message.to_owned());
+            }
+        }
+
+        let bounds = adaptive.compile("adaptive", &mut violations);
+        let refused = self.refusal.compile("refusal", &mut violations);
+        let refused = violations.require(refused)?;
+        Ok(Arc::new(AdaptiveLimit { bounds, limits: context.stats.extension(), refused }))
     }
 }
 
@@ -156,59 +193,77 @@ impl AdaptiveSpec {
     }
 }
 
-impl Policy for Concurrency {
+impl Policy for FixedLimit {
     fn declare(&self) -> Declaration {
-        let by: &[Property] = if let Limit::Fixed { by, .. } = &self.limit { by } else { &[] };
-        partition::declare(by, Declaration { is_transparent: true, ..Declaration::complete() })
+        declare(&self.0.by)
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        match &self.limit {
-            Limit::Fixed { by, group, limit, on_partition } => {
-                on_partition.check(exchange)?;
-                if let Some(wait) = exchange.load_body(partition::body_use(by))? {
-                    return Ok(wait);
-                }
-                let partition = Partition::new(&self.name, group.as_ref(), by, exchange);
-                let key = partition.map_err(|ambiguous| ambiguous.refusal())?.key(IN_FLIGHT);
-                let acquired = exchange.rates.acquire_in_flight(key, *limit);
-                if acquired.is_none() && exchange.rates.has_room_for_name(false) {
-                    let (policy, by) = (self.name.clone(), partition::describe(by, exchange));
-                    exchange.rates.queue_name(KeyName { key, policy, limit: None, by, quota: None });
-                }
-                match acquired {
-                    Some(Acquired::Counted(permit)) => exchange.hooks.hold(permit),
-                    Some(Acquired::Uncounted) => {}
-                    None => return Err(self.too_many()),
-                }
-            }
-            Limit::Adaptive(bounds, limits) => match Adaptive::start(limits.get(exchange.route), *bounds) {
-                Some(adaptive) => exchange.hooks.hold(adaptive),
-                None => return Err(self.overloaded()),
-            },
+        let fixed = &self.0;
+        fixed.on_partition.check(exchange)?;
+        if let Some(wait) = exchange.load_body(partition::body_use(&fixed.by))? {
+            return Ok(wait);
         }
-        Ok(Verdict::Pass)
+
+        let partition = Partition::new(&fixed.policy, fixed.group.as_ref(), &fixed.by, exchange);
+        let key = partition.map_err(|ambiguous| ambiguous.refusal())?.key(IN_FLIGHT);
+        let request = Request { key, rule: fixed.rule, cost: 1 };
+        match hold(exchange.rates.limiter(), request, crate::decision_time(exchange)) {
+            Reserving::Decided(reserved) => fixed.decide(key, reserved, exchange),
+            Reserving::Waiting(future) => {
+                let fixed = fixed.clone();
+                Ok(Verdict::wait(async move {
+                    let reserved = future.await;
+                    move |exchange: &mut Exchange<'_>| fixed.decide(key, reserved, exchange)
+                }))
+            }
+        }
     }
 }
 
-impl Concurrency {
-    fn too_many(&self) -> Refusal {
+impl Fixed {
+    /// Holds the permit until the exchange ends, or refuses the request if it has none.
+    fn decide(&self, key: Key, reserved: Reserved, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+        if reserved.decision.needs_name {
+            let by = partition::describe(&self.by, exchange).into();
+            exchange.rates.limiter().set_name(key, KeyName { limit: self.name.clone(), by });
+        }
+        if let Some(permit) = reserved.reservation {
+            exchange.hooks.hold(permit);
+            return Ok(Verdict::Pass);
+        }
+
         let mut refusal = Refusal::new(Code::Exhausted, reasons::TOO_MANY_IN_FLIGHT, "");
         let form = refusal.form.insert(Box::default());
         form.problem = Some(QUOTA_EXCEEDED);
-        form.members.insert("violated-policies".into(), serde_json::json!([self.name]));
-        self.with_retry_after(refusal)
+        form.members.insert("violated-policies".into(), serde_json::json!([self.policy]));
+        Err(self.refused.customize(with_retry_after(refusal)))
+    }
+}
+
+impl Policy for AdaptiveLimit {
+    fn declare(&self) -> Declaration {
+        declare(&[])
     }
 
-    fn overloaded(&self) -> Refusal {
+    fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+        if let Some(permit) = Adaptive::start(self.limits.get(exchange.route), self.bounds) {
+            exchange.hooks.hold(permit);
+            return Ok(Verdict::Pass);
+        }
+
         let mut refusal = Refusal::new(Code::Unavailable, Reason::Overloaded, "");
         refusal.form.insert(Box::default()).problem = Some(REDUCED_CAPACITY);
-        self.with_retry_after(refusal)
+        Err(self.refused.customize(with_retry_after(refusal)))
     }
+}
 
-    fn with_retry_after(&self, refusal: Refusal) -> Refusal {
-        self.refused.customize(refusal.with_header(header::RETRY_AFTER, HeaderValue::from(RETRY_AFTER_S)))
-    }
+fn declare(by: &[Property]) -> Declaration {
+    partition::declare(by, Declaration { is_transparent: true, ..Declaration::complete() })
+}
+
+fn with_retry_after(refusal: Refusal) -> Refusal {
+    refusal.with_header(header::RETRY_AFTER, HeaderValue::from(RETRY_AFTER_S))
 }
 
 #[cfg(test)]

@@ -9,10 +9,12 @@ mod partition;
 mod rate_limit;
 mod reasons;
 mod refused;
+mod reservation;
 mod scope;
 mod usage;
 
-use policy::Catalog;
+use limits::Timestamp;
+use policy::{Catalog, Exchange};
 
 /// Adds the policy types of this crate to a catalog.
 pub fn register(catalog: Catalog) -> Catalog {
@@ -22,6 +24,12 @@ pub fn register(catalog: Catalog) -> Catalog {
         .with::<rate_limit::RateLimit>()
         .with::<rate_limit::QuotaType>()
         .with::<concurrency::Concurrency>()
+}
+
+/// Returns the time at which a limit counts a request. That is after all waits, so that a client
+/// can't choose an earlier time by sending its body slowly.
+fn decision_time(exchange: &Exchange<'_>) -> Timestamp {
+    Timestamp::from_micros(exchange.resumed_us.unwrap_or(exchange.now_us))
 }
 
 #[cfg(test)]

@@ -7,29 +7,24 @@
 mod body_cost;
 mod calendar;
 mod charges;
+mod charging;
 mod fields;
 mod meter;
 mod per;
-mod reservation;
 mod reserving;
 mod spec;
 mod tokens;
 
-use std::{borrow::Cow, cell::Cell, num::NonZeroU64, sync::Arc};
+use std::{borrow::Cow, sync::Arc, time::Duration};
 
 use http::HeaderValue;
-use limits::{Decision, Rule};
+use limits::{Decision, Key, KeyName, LimitName, Request, Rule, Timestamp};
 use model::{Code, Name, usage::period_key};
-use policy::{
-    BodyUse, BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Refusal, ResponseHook,
-    Stage, Verdict,
-    support::{KeyName, QuotaPeriod},
-};
-use smallvec::SmallVec;
+use policy::{BodyUse, BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Refusal, Stage};
 
 use self::{
     calendar::Calendar,
-    charges::{Charge, Charges},
+    charging::ChargingLimit,
     reserving::ReservingLimit,
     spec::{Cost, Quota, Rate, Spec},
 };
@@ -39,15 +34,6 @@ use crate::{
     refused::CustomRefusal,
     scope::OnPartition,
 };
-
-/// One in this many admitted requests reports the name of its counter to the admin API. Quotas
-/// report more often, and also the first request of a period, because nodes agree on used quotas by
-/// name.
-const NAME_INTERVAL: u32 = 64;
-const QUOTA_NAME_INTERVAL: u32 = 16;
-/// In a window of at least this many milliseconds, the first request reports the name, so that an
-/// admin can reset the key.
-const NAMED_WINDOW_MS_MIN: u32 = 3_600_000;
 
 #[derive(Debug)]
 pub(crate) struct RateLimit {
@@ -71,8 +57,7 @@ pub(crate) struct RateLimit {
 /// One limit of a policy.
 #[derive(Debug)]
 struct Limit {
-    /// The name, if the policy has several limits.
-    name: Option<Name>,
+    name: Arc<LimitName>,
     /// The name in response headers.
     label: String,
     span: Span,
@@ -85,39 +70,18 @@ enum Span {
     Calendar(Calendar),
 }
 
-/// The state of a limit at a point in time.
-struct CurrentLimit {
-    rule: Rule,
-    key: NonZeroU64,
-    /// The time left in the window or period, in microseconds.
-    left_us: u64,
-    /// The end of a calendar period, in seconds since the Unix epoch.
-    ends_at_s: Option<u64>,
-}
-
 impl Limit {
-    fn at(&self, partition: &Partition, now_us: u64) -> CurrentLimit {
+    /// Returns what a request with this cost asks of the limit now.
+    fn request(&self, partition: &Partition, cost: u32, now: Timestamp) -> Request {
         // After a change of the unit, counting starts again. No kind of counter has this bit.
         let unit = u32::from(self.counts_tokens) << 30;
         match &self.span {
-            Span::Window(rule) => CurrentLimit {
-                rule: *rule,
-                key: partition.key(rule.window_ms() | unit),
-                left_us: rule.remaining_us(now_us),
-                ends_at_s: None,
-            },
+            Span::Window(rule) => Request { key: partition.key(window_ms(*rule) | unit), rule: *rule, cost },
             Span::Calendar(calendar) => {
-                let period = calendar.at(now_us);
-                let key = period_key(
-                    partition.key(calendar.kind() | unit).get(),
-                    period.rule.period().unwrap_or_default(),
-                );
-                CurrentLimit {
-                    rule: period.rule,
-                    key: NonZeroU64::new(key).unwrap_or(NonZeroU64::MIN),
-                    left_us: period.ends_us.saturating_sub(now_us),
-                    ends_at_s: Some(period.ends_us / 1_000_000),
-                }
+                let rule = calendar.at(now.as_micros()).rule;
+                let counter = partition.key(calendar.kind() | unit);
+                let key = period_key(counter.get(), rule.period().map_or(0, |period| period.number));
+                Request { key: Key::new(key).unwrap_or(Key::MIN), rule, cost }
             }
         }
     }
@@ -135,7 +99,7 @@ impl Limit {
     fn window_s(&self) -> Option<u32> {
         match &self.span {
             Span::Window(rule) => {
-                Some(rule.window_ms()).filter(|ms| ms.is_multiple_of(1_000)).map(|ms| ms / 1_000)
+                Some(window_ms(*rule)).filter(|ms| ms.is_multiple_of(1_000)).map(|ms| ms / 1_000)
             }
             Span::Calendar(_) => None,
         }
@@ -144,9 +108,25 @@ impl Limit {
     /// Returns a sort key that is larger for longer windows and periods.
     fn order(&self) -> u32 {
         match &self.span {
-            Span::Window(rule) => rule.window_ms(),
+            Span::Window(rule) => window_ms(*rule),
             Span::Calendar(calendar) => calendar.order(),
         }
+    }
+}
+
+/// Returns the length of a rule's window in milliseconds, or 0 if it has none.
+fn window_ms(rule: Rule) -> u32 {
+    match rule.span() {
+        limits::Span::Window { length_ms, .. } => length_ms,
+        limits::Span::Period(_) | limits::Span::InFlight(_) => 0,
+    }
+}
+
+/// Returns the time until a limit has more room. A quota has more only in its next period.
+fn refill_after(request: Request, decision: &Decision, now: Timestamp) -> Duration {
+    match request.rule.period() {
+        Some(period) => period.ends_at().since(now),
+        None => decision.refill_after.unwrap_or_default(),
     }
 }
 
@@ -177,7 +157,7 @@ impl PolicyType for QuotaType {
     }
 }
 
-impl Policy for RateLimit {
+impl RateLimit {
     fn declare(&self) -> Declaration {
         let names = self.policy_header.iter().flat_map(|_| [fields::RATELIMIT, fields::RATELIMIT_POLICY]);
         let declaration = partition::declare(&self.by, self.cost.declare());
@@ -190,47 +170,10 @@ impl Policy for RateLimit {
         }
     }
 
-    fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        self.on_partition.check(exchange)?;
-        if let Some(wait) = exchange.load_body(self.body)? {
-            return Ok(wait);
-        }
-        let (partition, cost) = self.measure(exchange)?;
-        let mut counted =
-            Charges { charges: SmallVec::new(), at_us: exchange.now_us, header: self.cost.response_header() };
-        let mut limit_header = self.limit_header();
-        for (at, limit) in self.limits.iter().enumerate() {
-            let current = limit.at(&partition, exchange.now_us);
-            let CurrentLimit { key, rule, left_us, .. } = current;
-            match exchange.rates.acquire(key, rule, cost, exchange.now_us) {
-                Decision::Admit { remaining, refill_us, is_first } => {
-                    counted.charges.push(Charge { key, rule, cost });
-                    limit_header.admitted(limit, remaining, refill_us.unwrap_or(left_us));
-                    self.sample_name(limit, &current, is_first, exchange);
-                }
-                Decision::Refuse { retry_after_us } => {
-                    counted.refund(exchange.rates);
-                    if counted.header.is_some() {
-                        exchange.hooks.on_response(counted);
-                    }
-                    self.report_name(limit, &current, exchange);
-                    // A used-up quota recovers only at the end of its period.
-                    let after_us = current.ends_at_s.map_or(retry_after_us, |_| left_us);
-                    return Err(self.refusal(&partition, at, after_us, ""));
-                }
-            }
-        }
-        self.admit(&partition, limit_header, exchange);
-        exchange.hooks.on_response(counted);
-        Ok(Verdict::Pass)
-    }
-}
-
-impl RateLimit {
     fn into_policy(self) -> Arc<dyn Policy> {
         match self.cost {
             Cost::Body(_) | Cost::Tokens => Arc::new(ReservingLimit { policy: Arc::new(self) }),
-            _ => Arc::new(self),
+            _ => Arc::new(ChargingLimit { policy: Arc::new(self) }),
         }
     }
 
@@ -260,11 +203,11 @@ impl RateLimit {
         &self,
         partition: &Partition,
         at: usize,
-        retry_after_us: u64,
+        retry_after: Duration,
         detail: impl Into<Cow<'static, str>>,
     ) -> Refusal {
         let limit = &self.limits[at];
-        let after_s = retry_after_us.div_ceil(1_000_000);
+        let after_s = fields::whole_seconds(retry_after);
         let mut refusal = Refusal::new(Code::Exhausted, reasons::RATE_LIMITED, detail);
         refusal.headers.push((http::header::RETRY_AFTER, HeaderValue::from(after_s)));
         if let Some(policy) = &self.policy_header {
@@ -280,41 +223,13 @@ impl RateLimit {
         self.refused.customize(refusal)
     }
 
-    /// Reports the name of the counter for some of the admitted requests.
-    fn sample_name(&self, limit: &Limit, current: &CurrentLimit, is_first: bool, exchange: &Exchange<'_>) {
-        let one_of = if current.ends_at_s.is_some() { QUOTA_NAME_INTERVAL } else { NAME_INTERVAL };
-        let is_lasting = || current.ends_at_s.is_some() || current.rule.window_ms() >= NAMED_WINDOW_MS_MIN;
-        if is_first && is_lasting() || is_sampled(one_of) {
-            self.report_name(limit, current, exchange);
+    /// Gives a new key the name that the admin API shows.
+    fn name_key(&self, limit: &Limit, key: Key, decision: &Decision, exchange: &Exchange<'_>) {
+        if decision.needs_name {
+            let by = partition::describe(&self.by, exchange).into();
+            exchange.rates.limiter().set_name(key, KeyName { limit: limit.name.clone(), by });
         }
     }
-
-    fn report_name(&self, limit: &Limit, current: &CurrentLimit, exchange: &Exchange<'_>) {
-        if exchange.rates.has_room_for_name(current.ends_at_s.is_some()) {
-            let quota = current.ends_at_s.zip(current.rule.period()).map(|(ends_at_s, period)| QuotaPeriod {
-                number: period,
-                ends_at_s,
-                limit: limit.quota(),
-            });
-            exchange.rates.queue_name(KeyName {
-                key: current.key,
-                policy: self.name.clone(),
-                limit: limit.name.clone(),
-                by: partition::describe(&self.by, exchange),
-                quota,
-            });
-        }
-    }
-}
-
-/// Returns `true` once every `interval` calls on this thread.
-fn is_sampled(interval: u32) -> bool {
-    thread_local! {
-        static CALLS: Cell<u32> = const { Cell::new(0) };
-    }
-    let calls = CALLS.get().wrapping_add(1);
-    CALLS.set(calls);
-    calls.is_multiple_of(interval)
 }
 
 #[cfg(test)]

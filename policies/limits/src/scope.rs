@@ -34,8 +34,8 @@ pub(super) enum OnPartition {
     Deny,
 }
 
-/// The schema of [`OnPartition`] in a quota. Version 0.2.0 can't compile a quota with `local`, so this
-/// value has a feature level (ADR 0033).
+/// The schema of [`OnPartition`] in a quota. Version 0.2.0 can't compile a quota with `local`, so
+/// this value has a feature level (ADR 0033).
 pub(super) struct QuotaOnPartition;
 
 impl JsonSchema for QuotaOnPartition {
@@ -64,8 +64,8 @@ impl JsonSchema for QuotaOnPartition {
     }
 }
 
-/// Reads the field `on_partition`. A stored policy can have the removed value `share`, which now means
-/// `local`. An alias of serde would offer that value in error messages.
+/// Reads the field `on_partition`. A stored policy can have the removed value `share`, which now
+/// means `local`. An alias of serde would offer that value in error messages.
 pub(super) fn read_on_partition<'de, D: Deserializer<'de>>(from: D) -> Result<Option<OnPartition>, D::Error> {
     let value = serde_json::Value::deserialize(from)?;
     if value == "share" {

@@ -1,168 +1,158 @@
 //! When requests arrive, and at which node.
 
+use std::{ops::Range, time::Duration};
+
 use crate::rng::Rng;
+
+/// A client within its limit sends the whole limit in one window and this time. A peer whose clock
+/// is behind can't see the delay of a datagram, so it counts a request for that much longer.
+const SLACK: Duration = Duration::from_millis(2);
+/// The time between the requests of a batch.
+const BATCH_GAP: Duration = Duration::from_micros(100);
+/// The length of a cold burst.
+const BURST: Duration = Duration::from_millis(50);
 
 /// The arrival of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Arrival {
-    /// The time in microseconds since the beginning.
-    pub at_us: u64,
+    /// The time.
+    pub at: Duration,
     /// The index of the node.
     pub node: usize,
 }
 
-/// A pattern of requests. "The limit" is the number of requests allowed per window.
+/// A pattern of requests. "The limit" is the number of requests allowed per window. Requests go to
+/// random nodes at random times, unless a variant says otherwise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scenario {
-    /// Twice the limit, spread evenly over all nodes.
+    /// Twice the limit.
     Uniform,
     /// Twice the limit, with a Zipf distribution over the nodes: the second node gets half as many
     /// requests as the first, the third a third, and so on.
     Zipf,
-    /// Twice the limit, all at one node, which changes often.
+    /// Twice the limit, all at one node, which changes about once in each window.
     Moving,
-    /// Bursts of 1.5 times the limit at the end of a window and at the beginning of the next.
-    Edges,
-    /// Bursts of five times the limit within 50 ms, at all nodes, after a pause of three windows.
-    Cold,
-    /// 80 % of the limit, spread evenly over all nodes.
-    Below,
     /// Three times the limit, alternating with no requests every fifth of a window.
     OnOff,
-    /// A client that keeps to the limit: the whole limit every 1.1 windows, at equal intervals, at
-    /// any nodes.
+    /// Bursts of five times the limit within 50 ms, every two windows.
+    Cold,
+    /// Twice the limit at each node.
+    Flood,
+    /// A client that keeps to the limit: all of it in each window, at equal intervals.
     Steady,
     /// Like [`Self::Steady`], but the whole limit at once.
     Batches,
-    /// One request per millisecond at each node.
-    Flood,
 }
 
 impl Scenario {
-    /// The scenarios of the tables in docs/inside/rate-limits.md.
-    pub const ALL: [Self; 7] =
-        [Self::Uniform, Self::Zipf, Self::Moving, Self::Edges, Self::Cold, Self::Below, Self::OnOff];
+    /// The scenarios with a steady overload.
+    pub const OVERLOADS: [Self; 3] = [Self::Uniform, Self::Zipf, Self::Moving];
+    /// The scenarios in which many requests arrive at once.
+    pub const BURSTS: [Self; 3] = [Self::OnOff, Self::Cold, Self::Flood];
 
-    /// The name in tables.
+    /// Returns the name in tables.
     pub fn name(self) -> &'static str {
         match self {
             Self::Uniform => "twice the limit, evenly",
             Self::Zipf => "twice the limit, Zipf over nodes",
-            Self::Moving => "a client that moves",
-            Self::Edges => "bursts at the edges of windows",
-            Self::Cold => "cold bursts of 5 L in 50 ms",
-            Self::Below => "0.8 of the limit",
-            Self::OnOff => "on and off",
-            Self::Steady => "10 % below the limit, at equal intervals",
-            Self::Batches => "10 % below the limit, in batches",
-            Self::Flood => "a flood at all nodes",
+            Self::Moving => "twice the limit, moving between nodes",
+            Self::OnOff => "three times the limit, on and off",
+            Self::Cold => "five times the limit in 50 ms",
+            Self::Flood => "twice the limit at each node",
+            Self::Steady => "the limit, at equal intervals",
+            Self::Batches => "the limit, in batches",
         }
     }
 
-    /// Returns all requests of a run.
+    /// Returns all requests of a run, in the order of time.
     pub fn arrivals(
         self,
         limit: u32,
-        window_us: u64,
-        windows: u64,
+        window: Duration,
+        windows: u32,
         nodes: usize,
-        rng: &mut Rng,
+        seed: u64,
     ) -> Vec<Arrival> {
-        let mut all = Vec::new();
-        let end = windows * window_us;
-        let rate = f64::from(limit) / window_us as f64;
-        let any = |rng: &mut Rng| usize::try_from(rng.below(nodes as u64)).unwrap_or_default();
+        let mut source = Source { rng: Rng::new(seed, 2), nodes, arrivals: Vec::new() };
+        let whole_run = Duration::ZERO..window * windows;
+        let gap = window / limit;
+
         match self {
-            Self::Uniform | Self::Below => {
-                let rate = if self == Self::Below { 0.8 * rate } else { 2.0 * rate };
-                poisson(0, end, rate, rng, |at_us, rng| all.push(Arrival { at_us, node: any(rng) }));
-            }
-            Self::Zipf => {
-                let sum: f64 = (1..=nodes).map(|number| 1.0 / number as f64).sum();
-                poisson(0, end, 2.0 * rate, rng, |at_us, rng| {
-                    let mut left = unit(rng) * sum;
-                    let node = (0..nodes).find(|node| {
-                        left -= 1.0 / (node + 1) as f64;
-                        left <= 0.0
-                    });
-                    all.push(Arrival { at_us, node: node.unwrap_or_default() });
-                });
-            }
+            Self::Uniform => source.poisson(whole_run, gap / 2, Source::any_node),
+            Self::Zipf => source.poisson(whole_run, gap / 2, Source::zipf_node),
+            Self::Flood => source.poisson(whole_run, gap.div_f64(2.0 * nodes as f64), Source::any_node),
             Self::Moving => {
-                let (mut at, mut node) = (0, 0);
-                while at < end {
-                    let stay = window_us / 4 + rng.below(window_us);
-                    poisson(at, (at + stay).min(end), 2.0 * rate, rng, |at_us, _| {
-                        all.push(Arrival { at_us, node })
-                    });
+                let mut at = Duration::ZERO;
+                let mut node = 0;
+                while at < whole_run.end {
+                    let stay = source.rng.duration(window / 4..window * 5 / 4);
+                    source.poisson(at..whole_run.end.min(at + stay), gap / 2, |_| node);
                     at += stay;
                     node = (node + 1) % nodes;
                 }
             }
-            Self::Edges => {
-                for edge in (1..windows).step_by(2) {
-                    let (at, span) = (edge * window_us, window_us / 20);
-                    poisson(at - span, at + span, 1.5 * f64::from(limit) / span as f64, rng, |at_us, rng| {
-                        all.push(Arrival { at_us, node: any(rng) });
-                    });
+            Self::OnOff => {
+                let fifth = window / 5;
+                for number in (0..windows * 5).step_by(2) {
+                    source.poisson(fifth * number..fifth * (number + 1), gap / 3, Source::any_node);
                 }
             }
             Self::Cold => {
-                for start in (0..windows).step_by(4) {
-                    // Bursts at the edges of windows are another scenario.
-                    let room = window_us.saturating_sub(60_000).max(1);
-                    let at = start * window_us + rng.below(room);
-                    poisson(at, at + 50_000, 5.0 * f64::from(limit) / 50_000.0, rng, |at_us, rng| {
-                        all.push(Arrival { at_us, node: any(rng) });
-                    });
+                for number in (0..windows).step_by(2) {
+                    let at = window * number;
+                    source.poisson(at..at + BURST, BURST / (5 * limit), Source::any_node);
                 }
             }
             Self::Steady | Self::Batches => {
-                let (cycle_us, limit) = (window_us * 11 / 10, u64::from(limit));
-                let gap_us = if self == Self::Steady { cycle_us / limit } else { 500 };
-                let first_us = rng.below(window_us);
-                let times =
-                    (0..).map(|number: u64| first_us + number / limit * cycle_us + number % limit * gap_us);
-                all.extend(
-                    times.take_while(|at_us| *at_us < end).map(|at_us| Arrival { at_us, node: any(rng) }),
-                );
-            }
-            Self::Flood => {
-                poisson(0, end, nodes as f64 / 1_000.0, rng, |at_us, rng| {
-                    all.push(Arrival { at_us, node: any(rng) })
-                });
-            }
-            Self::OnOff => {
-                let span = window_us / 5;
-                for at in (0..end).step_by(usize::try_from(2 * span).unwrap_or(1)) {
-                    poisson(at, (at + span).min(end), 3.0 * rate, rng, |at_us, rng| {
-                        all.push(Arrival { at_us, node: any(rng) });
-                    });
+                let gap = if self == Self::Steady { gap } else { BATCH_GAP };
+                for number in 0..limit * windows {
+                    let at = (window + SLACK) * (number / limit) + gap * (number % limit);
+                    let node = source.any_node();
+                    source.arrivals.push(Arrival { at, node });
                 }
             }
         }
-        all
+        source.arrivals
     }
 }
 
-/// Returns a random number from 0 (inclusive) to 1 (exclusive).
-pub(super) fn unit(rng: &mut Rng) -> f64 {
-    rng.below(1 << 53) as f64 / (1_u64 << 53) as f64
+/// Generates random arrivals.
+struct Source {
+    rng: Rng,
+    nodes: usize,
+    arrivals: Vec<Arrival>,
 }
 
-/// Calls `event` at the times of a Poisson process with this rate per microsecond.
-fn poisson(from_us: u64, to_us: u64, rate: f64, rng: &mut Rng, mut event: impl FnMut(u64, &mut Rng)) {
-    let mut at = from_us as f64;
-    loop {
-        at -= (1.0 - unit(rng)).ln() / rate;
-        if at >= to_us as f64 {
-            return;
+impl Source {
+    /// Adds the arrivals of a Poisson process.
+    fn poisson(&mut self, span: Range<Duration>, mean_gap: Duration, choose: impl Fn(&mut Self) -> usize) {
+        let mut at = span.start;
+        loop {
+            at += mean_gap.mul_f64(self.fraction().recip().ln());
+            if at >= span.end {
+                return;
+            }
+            let node = choose(self);
+            self.arrivals.push(Arrival { at, node });
         }
-        #[expect(
-            clippy::cast_possible_truncation,
-            clippy::cast_sign_loss,
-            reason = "the time is below `to_us`"
-        )]
-        event(at as u64, rng);
+    }
+
+    fn any_node(&mut self) -> usize {
+        self.rng.index(self.nodes)
+    }
+
+    fn zipf_node(&mut self) -> usize {
+        loop {
+            let node = self.any_node();
+            if self.rng.index(node + 1) == 0 {
+                return node;
+            }
+        }
+    }
+
+    /// Returns a random number above 0, and at most 1.
+    fn fraction(&mut self) -> f64 {
+        const STEPS: u64 = 1 << 53;
+        (self.rng.below(STEPS) + 1) as f64 / STEPS as f64
     }
 }

@@ -16,10 +16,11 @@ fn apply_limits(cluster: &Cluster, origin: &Origin) {
         "upstreams": {"origin": {"targets": [{"address": origin.address.to_string()}], "timeout": {"response": "60s"}}},
         "policies": {
             "few": {"type": "concurrency", "by": "address", "limit": LIMIT},
+            "daily": {"type": "rate-limit", "by": "address", "limit": {"requests": 1_000_000, "per": "1d"}},
             "fewer": {"type": "concurrency", "scope": "node", "limit": 1},
         },
         "routes": {
-            "all": {"policies": ["few"], "upstream": "origin"},
+            "all": {"policies": ["daily", "few"], "upstream": "origin"},
             "each": {"match": [{"path": {"exact": "/each"}}], "policies": ["fewer"], "upstream": "origin"},
         },
     });
@@ -55,9 +56,13 @@ fn three_nodes_share_a_limit_of_concurrent_requests() {
     for index in 0..3 {
         until("the node knows that the limit is reached", || (status(&cluster, index) == 429).then_some(()));
     }
+    let charged = || limits(1).expect("the node responds").json()["items"][0]["admitted"].clone();
+    let charged_before = charged();
     let answer = http::get(cluster.nodes[1].proxy, "/", &[]).expect("the node responds");
     assert_eq!((answer.status, answer.header("retry-after")), (429, Some("1")));
     assert_eq!(answer.json()["violated-policies"], json!(["few"]));
+    // A refusal refunds the rate limit, also if the node has asked the others first.
+    assert_eq!(charged(), charged_before);
     // The limit with the scope `node` allows one more request on each node.
     assert_eq!(http::get(cluster.nodes[1].proxy, "/each", &[]).expect("the node responds").status, 200);
     let shown = until("the node reports the name of the policy", || {
@@ -77,8 +82,8 @@ fn three_nodes_share_a_limit_of_concurrent_requests() {
     }
 }
 
-/// Sends as many delayed requests through a node as the limit allows, and waits until the origin has
-/// all of them.
+/// Sends as many delayed requests through a node as the limit allows, and waits until the origin
+/// has all of them.
 fn fill_limit(cluster: &Cluster, index: usize, origin: &Origin) -> Vec<JoinHandle<io::Result<u16>>> {
     let proxy = cluster.nodes[index].proxy;
     let send = || thread::spawn(move || http::get(proxy, HELD, &[]).map(|answer| answer.status));
@@ -129,4 +134,23 @@ fn requests_of_a_dead_node_no_longer_count() {
     until("the other node accepts requests again", || (status(&cluster, 0) == 200).then_some(()));
     origin.release();
     clients.into_iter().for_each(|client| drop(client.join()));
+}
+
+#[test]
+fn a_client_with_as_many_workers_as_its_limit_is_never_refused() {
+    let cluster = Cluster::form(3);
+    let origin = Origin::start();
+    apply_limits(&cluster, &origin);
+
+    let proxies: Vec<_> = cluster.nodes.iter().map(|node| node.proxy).collect();
+    thread::scope(|scope| {
+        for worker in 0..LIMIT as usize {
+            let proxies = &proxies;
+            scope.spawn(move || {
+                for proxy in proxies.iter().cycle().skip(worker).take(60) {
+                    assert_eq!(http::get(*proxy, "/", &[]).expect("the node responds").status, 200);
+                }
+            });
+        }
+    });
 }

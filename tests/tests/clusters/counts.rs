@@ -150,7 +150,7 @@ fn no_wrong_clock_changes_the_usage_and_the_next_period_shows_it() {
 }
 
 #[test]
-fn a_single_node_has_its_counts_again_once_its_clock_is_right() {
+fn a_single_node_keeps_its_counts_through_a_wrong_clock() {
     let dir = tempfile::tempdir().unwrap();
     let (preload, mut cluster) = (Preload::build(dir.path()), Cluster::form(1));
     cluster.nodes[0].kill();
@@ -161,14 +161,14 @@ fn a_single_node_has_its_counts_again_once_its_clock_is_right() {
     let clients = PATHS.map(|path| (path, key.as_str()));
     clients.iter().for_each(|client| assert_eq!(admits(&cluster, 0, *client, 2 * LIMIT), LIMIT));
     for ahead_s in [400 * DAY_S, -3 * DAY_S] {
-        for (ahead_s, expected) in [(ahead_s, 1), (0, 0)] {
+        // A wrong clock is in another period of the quota. Under the rate limit, requests keep
+        // their age.
+        for (ahead_s, expected) in [(ahead_s, [1, 0]), (0, [0, 0])] {
             let steps = || cluster.nodes[0].log_text().matches("has changed the time").count();
             let before = steps();
             preload.set_clock(&cluster.nodes[0], ahead_s);
             until("the node follows its clock", || (steps() > before).then_some(()));
-            clients
-                .iter()
-                .for_each(|client| assert_eq!(admits(&cluster, 0, *client, 1), expected, "{ahead_s} s"));
+            assert_eq!(clients.map(|client| admits(&cluster, 0, client, 1)), expected, "{ahead_s} s");
         }
     }
 }

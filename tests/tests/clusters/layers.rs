@@ -169,7 +169,7 @@ const OWNED: [(&str, &[&str]); 10] = [
     ("openraft", &["raft"]),
     ("openraft-rt-tokio", &["raft"]),
     ("sled", &["raft"]),
-    ("bincode", &["raft"]),
+    ("bincode", &["limits", "raft"]),
     ("chitchat", &["fuzz", "node"]),
     ("kube", &["discovery"]),
     ("hickory-resolver", &["resolver"]),

@@ -122,3 +122,21 @@ fn the_others_report_the_usage_of_a_dead_node() {
     until("the usage is known after a restart", || is_committed(&cluster));
     until("the restarted node rejects requests", || (admits(&cluster, 0, "a", 1) == 0).then_some(()));
 }
+
+#[test]
+fn a_refunded_request_never_uses_up_the_quota_at_another_node() {
+    let cluster = Cluster::form(3);
+    let document = json!({
+        "version": 1,
+        "upstreams": {"dead": {"targets": [{"address": phalanx_tests::node::free_port().to_string()}]}},
+        "policies": {"once": {"type": "quota", "limit": {"requests": 1, "per": "month"}}},
+        "routes": {"all": {"policies": ["once"], "upstream": "dead"}},
+    });
+    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+    (0..3).for_each(|index| wait_until_connected(&cluster, index));
+
+    for node in cluster.nodes.iter().cycle().take(60) {
+        let answer = http::get(node.proxy, "/", &[]).expect("the node responds");
+        assert!(answer.status >= 502, "{answer:?}");
+    }
+}

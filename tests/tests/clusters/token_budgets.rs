@@ -109,13 +109,17 @@ impl Budget {
         }
     }
 
+    fn usage(&self, index: usize, tenant: &str) -> Option<Value> {
+        let by = format!("x-tenant {tenant}");
+        let usage = self.get(index, "/v1/usage?policy=tokens")?;
+        usage["items"].as_array()?.iter().find(|item| item["by"] == by).cloned()
+    }
+
     /// Waits until all nodes report this amount as `used` and as `replicated`.
     fn wait_for_usage(&self, tenant: &str, expected: u64) {
-        let by = format!("x-tenant {tenant}");
         for index in 0..3 {
             until(&format!("node {index} knows that {tenant} has used {expected}"), || {
-                let usage = self.get(index, "/v1/usage?policy=tokens")?;
-                let item = usage["items"].as_array()?.iter().find(|item| item["by"] == by)?;
+                let item = self.usage(index, tenant)?;
                 (item["used"] == expected && item["replicated"] == expected).then_some(())
             });
         }
@@ -157,10 +161,13 @@ fn refunds_reach_all_nodes_and_survive_a_restart(fields: &Value) {
     (0..3).for_each(|turn| assert!(send(budget.proxy(turn), "a", 10)));
     budget.wait_for_usage("a", 30);
 
-    // This reservation is in the Raft log before it is refunded.
+    // An open reservation counts, but is not in the Raft log.
     let (closed, proxy) = (budget.gate.write().unwrap(), budget.proxy(1));
     let client = thread::spawn(move || send(proxy, "a", 5));
-    budget.wait_for_usage("a", 30 + RESERVED);
+    let open = until("the node counts the reservation", || {
+        budget.usage(1, "a").filter(|usage| usage["used"] == 30 + RESERVED)
+    });
+    assert_eq!(open["replicated"], 30);
     drop(closed);
     assert!(client.join().unwrap());
     budget.wait_for_usage("a", 35);

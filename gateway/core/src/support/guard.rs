@@ -12,6 +12,4 @@ pub trait Guard: std::fmt::Debug {
     fn response_ends(&mut self) {}
 }
 
-impl Guard for limits::Permit {}
-
 impl Guard for Permit {}

@@ -219,3 +219,23 @@ async fn a_body_is_checked_before_the_target_gets_it() {
     }
     assert_eq!(origin.count(), 2);
 }
+
+#[tokio::test]
+async fn a_limit_decides_at_the_end_of_a_slow_body() {
+    let origin = Origin::with_body("hello").await;
+    let by = json!({"expression": "raw_body.size()"});
+    let policy = json!({"type": "rate-limit", "by": by, "limit": {"requests": 1, "per": "100ms"}});
+    let gateway = with_policy(&origin, origin.address, policy);
+
+    let mut slow = gateway.client().await;
+    slow.write("POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 4\r\n\r\n").await;
+    slow.exact("HTTP/1.1 100 Continue\r\n\r\n").await;
+    let mut quick = gateway.client().await;
+    quick.write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\n\r\nbody").await;
+    assert_eq!(quick.response().await.status, 200);
+
+    let expired_at_ms = base::clock::unix_ms() + 100;
+    wait_until(|| base::clock::unix_ms() > expired_at_ms).await;
+    slow.write("body").await;
+    assert_eq!(slow.response().await.status, 200);
+}

@@ -1,10 +1,14 @@
-//! Tests rate limits and concurrency limits through the public API of the crate.
+//! Tests rate limits, quotas and concurrency limits through the public API of the crate.
 
-mod batches;
-mod gauges;
-mod large_clusters;
-mod limiter;
-mod periods;
+#![cfg(test)]
+
+mod clocks;
+mod cluster;
+mod datagrams;
+mod eviction;
+mod holds;
 mod refunds;
-mod restarts;
-mod small;
+mod repair;
+mod snapshots;
+mod store;
+mod windows;

@@ -1,107 +1,148 @@
-//! Tests that refunds reach the peers, in any order of records.
+//! Refunds, final costs and resets.
 
-use std::{num::NonZeroU64, sync::Arc};
+use proptest::{prelude::*, sample::Index};
 
-use limits::{Decision, Limiter, Pusher, Record, ReplicatedUsage, Rule, Settings};
+use crate::cluster::*;
 
-/// The middle of a minute.
-const NOW_US: u64 = 20_000 * 86_400_000_000 + MINUTE_US / 2;
-const MINUTE_US: u64 = 60_000_000;
-const KEY: NonZeroU64 = NonZeroU64::new(77).unwrap();
-const PERIOD: u32 = 480_000;
+proptest! {
+    #[test]
+    fn no_node_counts_more_than_the_final_costs(
+        request in prop::sample::select(vec![rate(1_000, SECOND), quota(1_000)]),
+        steps in prop::collection::vec((0_usize..3, 0_u32..40, 1_u32..200, any::<Option<Index>>()), 1..60),
+    ) {
+        let mut cluster = Cluster::new(3);
+        let mut charges = Vec::new();
+        for (node, cost, pause_ms, refunded) in steps {
+            if let Some(admission) = cluster.acquire(node, request.with_cost(cost)).admission {
+                charges.push((node, cluster.nodes[node].clock, admission.receipt));
+            }
+            if let Some(index) = refunded.filter(|_| !charges.is_empty()) {
+                let (owner, _, receipt) = charges.swap_remove(index.index(charges.len()));
+                cluster.refund(owner, receipt);
+            }
+            cluster.run(pause_ms * MILLISECOND);
 
-fn node() -> (Arc<Limiter>, Pusher) {
-    let (limiter, pusher) = Limiter::new(Settings { keys: 64, shared_keys: 16, peers: 3, seed: 1 });
-    limiter.set_nodes(2, false);
-    (limiter, pusher)
-}
-
-fn poll(pusher: &mut Pusher, now_us: u64) -> Vec<Record> {
-    let mut records = Vec::new();
-    pusher.poll(now_us, |record| records.push(record));
-    records
-}
-
-/// Charges `cost` now, and refunds `refund` of it later. Returns the records of both steps.
-fn charge_and_refund(rule: Rule, cost: u32, refund: u32, later_us: u64) -> [Record; 2] {
-    let (limiter, mut pusher) = node();
-    assert!(matches!(limiter.acquire(KEY, rule, cost, NOW_US, &mut false), Decision::Admit { .. }));
-    let charged = poll(&mut pusher, NOW_US)[0];
-    poll(&mut pusher, later_us);
-    let mut is_due = false;
-    limiter.refund(KEY, rule, refund, NOW_US, &mut is_due);
-    assert!(is_due);
-    [charged, poll(&mut pusher, later_us)[0]]
-}
-
-/// Returns how many requests with a cost of 1 a node admits after it has received these records.
-fn admitted_after(records: &[Record], rule: Rule, now_us: u64) -> usize {
-    let (limiter, mut pusher) = node();
-    records.iter().for_each(|record| pusher.receive(0, record, now_us));
-    let acquire = || limiter.acquire(KEY, rule, 1, now_us + 1_000_000, &mut false);
-    (0..2_000).filter(|_| matches!(acquire(), Decision::Admit { .. })).count()
-}
-
-#[test]
-fn a_refund_reaches_a_peer_and_a_delayed_record_does_not_undo_it() {
-    for (rule, cost) in
-        [(Rule::for_period(1_000, PERIOD), 400), (Rule::new(1_000, 60_000), 400), (Rule::new(10, 60_000), 8)]
-    {
-        let rule = rule.expect("the rule is valid");
-        let [charged, refunded] = charge_and_refund(rule, cost, cost - 2, NOW_US + 1_000);
-        for records in [[charged, refunded], [refunded, charged]] {
-            assert_eq!(admitted_after(&records, rule, NOW_US + 1_000), rule.limit() as usize - 2, "{rule:?}");
+            let now = cluster.nodes[0].clock;
+            let window = request.rule.window().unwrap_or(HOUR);
+            let counting = charges.iter().filter(|(_, at, _)| now < *at + window);
+            let exact: u32 = counting.map(|(_, _, receipt)| receipt.request.cost).sum();
+            for observer in 0..3 {
+                prop_assert!(cluster.used(observer, KEY) <= exact.into());
+            }
         }
+    }
+
+    #[test]
+    fn a_peer_gets_the_final_costs_in_any_order_of_datagrams(
+        request in prop::sample::select(vec![rate(100, MINUTE), quota(100)]),
+        costs in prop::collection::vec(prop_oneof![Just(0_u32), 0_u32..10, 20_u32..22], 4),
+        order in Just(Vec::from_iter(0..16_usize)).prop_shuffle(),
+    ) {
+        let mut cluster = Cluster::new(2);
+        let mut packets = Vec::new();
+        for cost in &costs {
+            let receipt = cluster.admit(0, request.with_cost(10));
+            packets.extend(cluster.poll());
+            cluster.settle(0, receipt, *cost);
+            packets.extend(cluster.poll());
+            cluster.advance(MILLISECOND);
+        }
+
+        // Each datagram arrives twice.
+        for index in order {
+            cluster.deliver(&packets[index % packets.len()]);
+        }
+        let total = u64::from(costs.iter().sum::<u32>());
+        prop_assert_eq!(cluster.used(0, KEY), total);
+        prop_assert_eq!(cluster.used(1, KEY), total);
     }
 }
 
 #[test]
-fn a_refund_belongs_to_the_window_of_its_request() {
-    let rule = Rule::new(1_000, 60_000).expect("the rule is valid");
-    let [charged, refunded] = charge_and_refund(rule, 400, 390, NOW_US + MINUTE_US * 3 / 4);
-    assert_eq!((refunded.current, refunded.previous), (0, 10));
-    assert_eq!(admitted_after(&[charged, refunded], rule, NOW_US + MINUTE_US * 3 / 4), 990);
+fn a_refund_is_pushed_at_once_even_far_below_the_limit() {
+    let mut cluster = Cluster::new(2);
+    let receipt = cluster.admit(0, rate(1_000, MINUTE));
+    cluster.admit(0, rate(1_000, MINUTE).with_cost(100));
+    cluster.sync();
+    cluster.refund(0, receipt);
+    cluster.sync();
+    assert_eq!(cluster.used(1, KEY), 100);
 }
 
 #[test]
-fn replicated_usage_from_before_a_refund_changes_nothing() {
-    let rule = Rule::for_period(1_000, PERIOD).expect("the rule is valid");
-    let (limiter, mut pusher) = node();
-    limiter.acquire(KEY, rule, 300, NOW_US, &mut false);
-    limiter.refund(KEY, rule, 295, NOW_US, &mut false);
-    pusher.receive(0, &charge_and_refund(rule, 400, 390, NOW_US)[1], NOW_US);
-    pusher.restore_period(KEY, 300, 0, NOW_US);
-    for (used, refunds, total) in [(400, 0, 15), (7, 2, 12)] {
-        pusher.seed(KEY, PERIOD, &[ReplicatedUsage { peer: Some(0), used, refunds }], &[], NOW_US);
-        assert_eq!(limiter.periods().next().expect("the key is known").total(), total);
+fn the_refund_of_an_expired_request_frees_nothing() {
+    let mut cluster = Cluster::new(1);
+    let receipt = cluster.admit(0, rate(10, SECOND).with_cost(5));
+    cluster.advance(SECOND);
+    cluster.exhaust(0, rate(10, SECOND));
+    cluster.refund(0, receipt);
+    assert_eq!(cluster.used(0, KEY), 10);
+}
+
+#[test]
+fn a_refund_does_not_make_later_requests_expire_early() {
+    let mut cluster = Cluster::new(1);
+    let receipt = cluster.admit(0, rate(10, MINUTE).with_cost(5));
+    cluster.advance(30 * SECOND);
+    cluster.refund(0, receipt);
+    cluster.exhaust(0, rate(10, MINUTE));
+    cluster.advance(59 * SECOND);
+    assert_eq!(cluster.used(0, KEY), 10);
+}
+
+#[test]
+fn an_additional_cost_counts_from_its_own_time_even_above_the_limit() {
+    let mut cluster = Cluster::new(1);
+    let receipt = cluster.admit(0, rate(10, MINUTE).with_cost(4));
+    cluster.advance(30 * SECOND);
+    cluster.settle(0, receipt, 25);
+    assert_eq!(cluster.used(0, KEY), 25);
+
+    cluster.advance(30 * SECOND);
+    assert_eq!(cluster.used(0, KEY), 21);
+    assert_eq!(cluster.exhaust(0, rate(10, MINUTE)), 0);
+}
+
+#[test]
+fn final_costs_beyond_32_bits_keep_a_limit_exhausted() {
+    for request in [rate(10, MINUTE), quota(10)] {
+        let mut cluster = Cluster::new(2);
+        for receipt in [cluster.admit(0, request), cluster.admit(0, request)] {
+            cluster.settle(0, receipt, u32::MAX);
+        }
+        cluster.sync();
+        assert_eq!(cluster.exhaust(1, request), 0);
     }
 }
 
 #[test]
-fn the_counts_of_a_peer_that_numbers_its_refunds_from_zero_again_still_apply() {
-    let rule = Rule::new(1_000, 60_000).expect("the rule is valid");
-    let [_, refunded] = charge_and_refund(rule, 400, 390, NOW_US);
-    let again = Record { current: 700, refunds: 0, ..refunded };
-    // The peer has restarted, or has dropped the key long ago.
-    for (is_restart, later_us) in [(true, NOW_US), (false, NOW_US + 20_000_000)] {
-        let (limiter, mut pusher) = node();
-        pusher.receive(0, &refunded, NOW_US);
-        if is_restart {
-            pusher.replace_peer(0, 0);
+fn a_reset_clears_all_counts_and_late_pushes_do_not_bring_them_back() {
+    for request in [rate(10, MINUTE), quota(10)] {
+        let mut cluster = Cluster::new(2);
+        cluster.admit(1, request.with_cost(3));
+        cluster.admit(0, request.with_cost(5));
+        let late = cluster.poll();
+        for node in 0..2 {
+            cluster.set_store(node, &Store::new(1, &[]));
         }
-        pusher.receive(0, &again, later_us);
-        assert_eq!(limiter.usage(later_us).next().expect("the key is known").remaining, 300);
+        for packet in &late {
+            cluster.deliver(packet);
+        }
+
+        cluster.admit(0, request.with_cost(2));
+        cluster.sync();
+        assert_eq!(cluster.exhaust(1, request), 8);
     }
 }
 
 #[test]
 fn a_request_from_before_a_reset_gets_no_refund() {
-    let rule = Rule::for_period(1_000, PERIOD).expect("the rule is valid");
-    let (limiter, mut pusher) = node();
-    limiter.acquire(KEY, rule, 900, NOW_US, &mut false);
-    pusher.set_resets(KEY, 1, NOW_US + 1_000);
-    limiter.acquire(KEY, rule, 1_000, NOW_US + 2_000, &mut false);
-    limiter.refund(KEY, rule, 900, NOW_US, &mut false);
-    limiter.refund(KEY, rule, 1, NOW_US + 2_000, &mut false);
-    assert_eq!(limiter.periods().next().expect("the key is known").total(), 999);
+    for request in [rate(10, MINUTE), quota(10)] {
+        let cluster = Cluster::new(1);
+        let receipt = cluster.admit(0, request.with_cost(5));
+        cluster.set_store(0, &Store::new(1, &[]));
+        cluster.exhaust(0, request);
+        cluster.refund(0, receipt);
+        assert_eq!(cluster.used(0, KEY), 10);
+    }
 }

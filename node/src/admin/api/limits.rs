@@ -1,11 +1,10 @@
 //! Reports the usage of rate limits.
 
-use std::{collections::HashMap, num::NonZeroU64, sync::Arc, time::Duration};
+use std::{collections::HashMap, sync::Arc};
 
-use gateway::KeyName;
-use limits::{GaugeUsage, Scope};
+use limits::{Key, KeyName, LimitName, Rule, Scope};
 use model::{
-    Config, Kind, Name,
+    Config, Kind, Name, NodeId,
     api::{ConcurrencyReportItem, GetLimits, KeySelection, LimitReport, LimitReportItem, NodeCount},
     usage::QuotaUsage,
 };
@@ -32,12 +31,14 @@ async fn used(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
         KeySelection { policy: policy.clone(), consumer: consumer.clone(), ..KeySelection::default() };
     let member = &*node.member()?;
     let view = &member.limits;
-    let (used, keys) = view.most_used(top, &selection, &find_names(member, &selection).await);
-    let (nodes, partitioned) = view.reached();
+    let found = find_names(member, &selection).await;
+    let windows = view.most_used(top, |rule| rule.window().is_some(), &selection, &found);
+    let permits = view.most_used(top, Rule::is_in_flight, &selection, &found);
+
     let config = member.consensus.config().borrow().clone();
-    let mut items: Vec<_> = used.into_iter().map(|used| to_limit_item(used, &config)).collect();
-    let in_flight = view.in_flight(top, &selection);
-    let mut in_flight: Vec<_> = in_flight.into_iter().map(to_concurrency_item).collect();
+    let mut items: Vec<_> = windows.items.into_iter().map(|used| to_limit_item(used, &config)).collect();
+    let mut in_flight: Vec<_> =
+        permits.items.into_iter().map(|used| to_concurrency_item(used, view.me())).collect();
     if items.is_empty() && in_flight.is_empty() {
         check_names(member, &selection)?;
     }
@@ -45,7 +46,14 @@ async fn used(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
         items.iter_mut().for_each(|item| content::hide_in_counter(&mut item.by));
         in_flight.iter_mut().for_each(|item| content::hide_in_counter(&mut item.by));
     }
-    reply::json(&LimitReport { node_id: view.me(), nodes, partitioned, keys, items, in_flight })
+    reply::json(&LimitReport {
+        node_id: view.me(),
+        nodes: view.limiter.nodes(),
+        partitioned: view.limiter.is_isolated(),
+        keys: windows.keys,
+        items,
+        in_flight,
+    })
 }
 
 /// Fails if the policy or consumer of a selection does not exist. Call it only if no key matches,
@@ -64,50 +72,49 @@ pub(super) fn check_names(member: &Member, selection: &KeySelection) -> Result<(
 
 /// Asks all nodes for the names of the selected keys, because a node only knows the names of the
 /// keys that it has counted itself. Without a selection, that would be too many.
-async fn find_names(member: &Member, selection: &KeySelection) -> HashMap<NonZeroU64, KeyName> {
+async fn find_names(member: &Member, selection: &KeySelection) -> HashMap<Key, KeyName> {
     if *selection == KeySelection::default() {
         return HashMap::new();
     }
     let found = member.ask(&FindKeys { selection: selection.clone(), of_quotas: false }).await.answers;
-    let name = |used: QuotaUsage| {
-        let (key, policy) = (NonZeroU64::new(used.key)?, Name::new(&used.policy).ok()?);
-        Some((
-            key,
-            KeyName { key, policy, limit: Name::new(&used.limit_name).ok(), by: used.by, quota: None },
-        ))
+    let to_name = |used: QuotaUsage| {
+        let limit = Some(used.limit_name).filter(|name| !name.is_empty());
+        let name = KeyName { limit: Arc::new(LimitName { policy: used.policy, limit }), by: used.by.into() };
+        Some((Key::new(used.key)?, name))
     };
-    found.into_values().flatten().filter_map(name).collect()
+    found.into_values().flatten().filter_map(to_name).collect()
 }
 
-fn to_concurrency_item((usage, name): (GaugeUsage, Option<KeyName>)) -> ConcurrencyReportItem {
-    let (policy, by) = name.map_or((None, String::new()), |name| (Some(name.policy), name.by));
+fn to_concurrency_item(used: NamedKeyUsage, me: NodeId) -> ConcurrencyReportItem {
+    let NamedKeyUsage { usage, name, mut by_node } = used;
+    let here = by_node.remove(&me).unwrap_or_default();
+    let elsewhere: u64 = by_node.values().sum();
     ConcurrencyReportItem {
         key: format!("{:016x}", usage.key),
-        policy,
-        by,
-        limit: usage.limit.limit(),
-        each_node: usage.limit.scope() == Scope::Node,
-        here: usage.in_flight,
-        elsewhere: usage.others,
+        policy: name.as_ref().and_then(|name| Name::new(&name.limit.policy).ok()),
+        by: name.map(|name| name.by.into()).unwrap_or_default(),
+        limit: usage.rule.limit(),
+        each_node: usage.rule.scope() == Scope::Node,
+        here: u32::try_from(here).unwrap_or(u32::MAX),
+        elsewhere: u32::try_from(elsewhere).unwrap_or(u32::MAX),
         refused: usage.refused,
     }
 }
 
 fn to_limit_item(used: NamedKeyUsage, config: &Config) -> LimitReportItem {
     let NamedKeyUsage { usage, name, by_node } = used;
-    let (policy, limit, by) =
-        name.map_or((None, None, String::new()), |name| (Some(name.policy), name.limit, name.by));
+    let limit = name.as_ref().map(|name| &name.limit);
     LimitReportItem {
         key: format!("{:016x}", usage.key),
-        counts_tokens: policy.as_ref().is_some_and(|policy| config.counts_tokens(policy.as_str())),
-        policy,
-        limit,
-        by,
+        counts_tokens: limit.is_some_and(|limit| config.counts_tokens(&limit.policy)),
+        policy: limit.and_then(|limit| Name::new(&limit.policy).ok()),
+        limit: limit.and_then(|limit| Name::new(limit.limit.as_ref()?).ok()),
+        by: name.map(|name| name.by.into()).unwrap_or_default(),
         requests: usage.rule.limit(),
-        per: Duration::from_millis(usage.rule.window_ms().into()),
+        per: usage.rule.window().unwrap_or_default(),
         each_node: usage.rule.scope() == Scope::Node,
-        admitted: usage.admitted_by_cluster(),
-        remaining: usage.remaining,
+        admitted: usage.used,
+        remaining: usage.remaining(),
         refused: usage.refused,
         nodes: by_node.into_iter().map(|(node_id, admitted)| NodeCount { node_id, admitted }).collect(),
     }

@@ -5,6 +5,7 @@ use std::{
     sync::Arc,
 };
 
+use ::limits::{Key, Timestamp};
 use base::clock;
 use model::{
     Config, NodeId, Usage,
@@ -27,13 +28,12 @@ async fn used(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
         KeySelection { policy: policy.clone(), consumer: consumer.clone(), ..KeySelection::default() };
     let member = &*node.member()?;
     let agreed = member.consensus.usage().borrow().clone();
-    let here = member.limits.period_usage();
     let (now_s, config) = (clock::unix_s(), member.consensus.config().borrow().clone());
     let items = latest_periods(&agreed, &selection, now_s).into_iter().map(|(used, previous)| {
         // The limiter also has the counts and refunds of the last seconds, but only of current periods.
-        let known =
-            here.get(&used.key).filter(|(resets, _)| *resets == used.resets && used.ends_at_s > now_s);
-        to_quota_item(used, known.map(|(_, sum)| *sum), previous, now_s, &config)
+        let known = Key::new(used.key).and_then(|key| member.limits.limiter.usage(key, Timestamp::now()));
+        let known = known.filter(|known| known.resets == used.resets && used.ends_at_s > now_s);
+        to_quota_item(used, known.map(|known| known.used), previous, now_s, &config)
     });
     let mut items: Vec<QuotaReportItem> = items.collect();
     let part = |item: &QuotaReportItem| item.used as f64 / item.requests.max(1) as f64;

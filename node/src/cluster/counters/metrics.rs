@@ -1,14 +1,19 @@
 //! Metrics about the exchange of rate limit counters.
 
 use gateway::Registry;
+use limits::{Datagram, Limiter, Totals};
 use prometheus::{IntCounter, IntGauge};
 
+/// The size of the UDP and IPv4 headers and the encryption of a datagram, in bytes.
+const DATAGRAM_OVERHEAD_BYTES: usize = 28 + 56;
+
 pub(super) struct Metrics {
-    pub(super) sent: IntCounter,
-    pub(super) sent_bytes: IntCounter,
-    pub(super) received: IntCounter,
+    sent: IntCounter,
+    sent_bytes: IntCounter,
+    received: IntCounter,
     admitted: IntCounter,
     over: IntCounter,
+    evicted: IntCounter,
     nodes: IntGauge,
     isolated: IntGauge,
 }
@@ -35,13 +40,18 @@ impl Metrics {
             )?,
             admitted: counter(
                 "phalanx_rate_limit_admitted_total",
-                "Requests that all nodes admitted in finished windows, for keys whose counters \
-                 the nodes exchange. Each node reports the sum, so don't add them up.",
+                "Requests under rate limits and quotas that the nodes have reported to each other. \
+                 Each node reports the sum, so don't add them up.",
             )?,
             over: counter(
                 "phalanx_rate_limit_over_total",
                 "Requests in `phalanx_rate_limit_admitted_total` that exceeded the limit. Each \
                  node reports the sum, too.",
+            )?,
+            evicted: counter(
+                "phalanx_rate_limit_evicted_keys_total",
+                "Keys that this node has forgotten, because it had more than `rate_limit_keys`. Their \
+                 clients may get more than their limit.",
             )?,
             nodes: IntGauge::new(
                 "phalanx_rate_limit_nodes",
@@ -57,15 +67,25 @@ impl Metrics {
         Ok(metrics)
     }
 
-    /// Sets the totals of finished windows: requests admitted, and how many of them exceeded the
-    /// limit.
-    pub(super) fn set_totals(&self, admitted: u64, over: u64) {
-        self.admitted.inc_by(admitted.saturating_sub(self.admitted.get()));
-        self.over.inc_by(over.saturating_sub(self.over.get()));
+    /// Counts a datagram that was sent to this many nodes.
+    pub(super) fn count_sent(&self, datagram: &Datagram, receivers: usize) {
+        self.sent.inc_by((receivers * datagram.records) as u64);
+        self.sent_bytes.inc_by((receivers * (datagram.body.len() + DATAGRAM_OVERHEAD_BYTES)) as u64);
     }
 
-    pub(super) fn set_reachable(&self, nodes: u32, is_isolated: bool) {
-        self.nodes.set(nodes.into());
-        self.isolated.set(is_isolated.into());
+    /// Copies the state of the limiter, and the statistics of its pusher.
+    pub(super) fn update(&self, limiter: &Limiter, totals: Totals) {
+        self.nodes.set(limiter.nodes().into());
+        self.isolated.set(limiter.is_isolated().into());
+
+        let counters = [
+            (&self.received, totals.received),
+            (&self.admitted, totals.admitted),
+            (&self.over, totals.excess),
+            (&self.evicted, limiter.evictions().keys),
+        ];
+        for (counter, total) in counters {
+            counter.inc_by(total.saturating_sub(counter.get()));
+        }
     }
 }

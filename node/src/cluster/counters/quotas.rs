@@ -1,66 +1,107 @@
-//! Passes the committed usage of quotas, and all resets, from the Raft log to the limiter.
+//! Connects the limiter with the Raft log, which has the usage of quotas and all resets.
 
-use std::{num::NonZeroU64, sync::Arc};
+use std::time::Duration;
 
-use base::clock;
-use limits::ReplicatedUsage;
-use model::usage::{Count, QuotaUsage};
+use limits::{Key, KeyName, Process, ProcessCount, Rule, StoredUsage, Timestamp, UnstoredUsage, UsageStore};
+use model::{
+    NodeId, Usage,
+    usage::{Count, NodeProcess, QuotaUsage},
+};
 
-use super::Counters;
+use super::{View, to_process};
 
-impl Counters {
-    /// Passes changes of the committed usage to the limiter.
-    pub(super) fn seed(&mut self) {
-        let Some(usage) = &self.usage else { return };
-        let (usage, now_us) = (usage.borrow().clone(), clock::unix_us());
-        let now_s = now_us / 1_000_000;
-        // If the time was set back, periods that seemed to be over may be current again.
-        let needs_all = self.seeded_at_s.replace(now_s).is_none_or(|before_s| now_s + 1 < before_s);
-        let unseeded = self.pushers.counts.take_keys_to_seed();
-        if !needs_all && usage.is_same(&self.seeded) && unseeded.is_empty() && self.arrived.is_empty() {
-            return;
-        }
-        let mut keys = usage.changed_since(&self.seeded);
-        let arrived = std::mem::take(&mut self.arrived);
-        if needs_all || !arrived.is_empty() {
-            let is_needed = |used: &&Arc<QuotaUsage>| {
-                needs_all || arrived.iter().any(|start| used.counts.contains_key(start))
-            };
-            keys.extend(usage.iter().filter(is_needed).map(|used| used.key));
-        }
-        keys.extend(unseeded.iter().map(|key| key.get()));
-        keys.sort_unstable();
-        keys.dedup();
-        for key in keys.into_iter().filter_map(NonZeroU64::new) {
-            let used = usage.get(key.get());
-            self.pushers.counts.set_resets(key, used.map_or(0, |used| used.resets), now_us);
-            if let Some(used) = used.filter(|used| used.is_quota() && used.ends_at_s > now_s) {
-                self.seed_key(key, used, needs_all, now_us);
-            }
-        }
-        self.seeded = usage;
-        self.view.seeded.send_replace(());
+/// Key names in the Raft log are truncated to this many characters.
+const TEXT_CHARS_MAX: usize = 100;
+
+/// One version of the committed usage, as the limiter reads it.
+struct CommittedUsage {
+    usage: Usage,
+    me: NodeProcess,
+}
+
+impl UsageStore for CommittedUsage {
+    fn get(&self, key: Key) -> Option<StoredUsage> {
+        let stored = self.usage.get(key.get())?;
+        let counts = stored.counts.iter().map(|(process, count)| ProcessCount {
+            process: if *process == self.me { Process::LOCAL } else { to_process(*process) },
+            used: u32::try_from(count.used).unwrap_or(u32::MAX),
+            refunds: count.refunds,
+        });
+        Some(StoredUsage { resets: stored.resets, counts: counts.collect() })
     }
 
-    /// Passes the usage of one key to the limiter. `with_own` includes the count of this process,
-    /// which the limiter has unless it has dropped the key.
-    fn seed_key(&mut self, key: NonZeroU64, used: &QuotaUsage, with_own: bool, now_us: u64) {
-        let me = self.view.start();
-        let narrow = |count: &Count| u32::try_from(count.used).unwrap_or(u32::MAX);
-        let others = used.counts.iter().filter(|(start, _)| **start != me);
-        let settled: Vec<ReplicatedUsage> = others
-            .map(|(start, count)| ReplicatedUsage {
-                peer: self.numbers.find(*start),
-                used: narrow(count),
-                refunds: count.refunds,
-            })
-            .collect();
-        let in_old_total =
-            self.numbers.starts(None).enumerate().filter(|(_, (start, _))| used.is_in_old_total(*start));
-        let forgotten: Vec<usize> = in_old_total.map(|(number, _)| number).collect();
-        self.pushers.counts.seed(key, used.period, &settled, &forgotten, now_us);
-        if let Some(own) = used.counts.get(&me).filter(|_| with_own) {
-            self.pushers.counts.restore_period(key, narrow(own), own.refunds, now_us);
+    fn is_full(&self) -> bool {
+        self.usage.is_full()
+    }
+}
+
+impl View {
+    /// Passes the newest committed usage to the limiter.
+    pub(crate) fn set_usage(&self, usage: Usage) {
+        let changed = usage.changed_since(&self.usage.borrow());
+        let committed = CommittedUsage { usage: usage.clone(), me: self.start() };
+        self.limiter.set_store(committed, changed.into_iter().filter_map(Key::new));
+        self.usage.send_replace(usage);
+    }
+
+    /// Waits until the limiter has applied this number of resets to a key.
+    pub(crate) async fn until_reset(&self, key: Key, resets: u32) {
+        let is_reset = |usage: &Usage| usage.get(key.get()).is_some_and(|used| used.resets >= resets);
+        // The sender is a field, so this can't fail.
+        let _ = self.usage.subscribe().wait_for(is_reset).await;
+    }
+
+    /// Returns the usage of about `keys_max` quotas that is not in the Raft log yet: this node's
+    /// own counts, and the last counts of processes that can't report them now.
+    pub(crate) fn unreported(&self, keys_max: usize) -> Vec<QuotaUsage> {
+        let reachable = self.members.lock().reachable.clone();
+        let is_silent = |process| !reachable.contains(&process);
+        let unstored = self.limiter.unstored_usage(keys_max, is_silent, Timestamp::now());
+        unstored.into_iter().filter_map(|one| self.to_report(one)).collect()
+    }
+
+    fn to_report(&self, unstored: UnstoredUsage) -> Option<QuotaUsage> {
+        let UnstoredUsage { key, rule, name, usage } = unstored;
+        let described = match name {
+            Some(name) => describe(key, rule, &name),
+            // Only another node has had requests for the key.
+            None => QuotaUsage::clone(self.usage.borrow().get(key.get())?),
+        };
+
+        let counts = usage.counts.iter().map(|count| {
+            (self.to_node_process(count.process), Count { refunds: count.refunds, used: count.used.into() })
+        });
+        Some(QuotaUsage { resets: usage.resets, counts: counts.collect(), ..described })
+    }
+
+    fn to_node_process(&self, process: Process) -> NodeProcess {
+        if process == Process::LOCAL {
+            return self.start();
+        }
+        NodeProcess {
+            node: NodeId(process.node.id()),
+            at_ms: base::clock::millis(since_epoch(process.started_at)),
         }
     }
+}
+
+/// Returns the description of a key for the Raft log, without any counts.
+pub(super) fn describe(key: Key, rule: Rule, name: &KeyName) -> QuotaUsage {
+    let mut described = QuotaUsage {
+        key: key.get(),
+        policy: name.limit.policy.clone(),
+        limit_name: name.limit.limit.clone().unwrap_or_default(),
+        by: name.by.chars().take(TEXT_CHARS_MAX).collect(),
+        ..QuotaUsage::default()
+    };
+    if let Some(period) = rule.period() {
+        described.period = period.number;
+        described.ends_at_s = since_epoch(period.ends_at()).as_secs();
+        described.limit = rule.limit().into();
+    }
+    described
+}
+
+fn since_epoch(at: Timestamp) -> Duration {
+    at.since(Timestamp::EPOCH)
 }

@@ -1,18 +1,19 @@
-//! Finds the keys of an admin's reset, and waits until the limiter has applied it.
+//! Finds the keys of an admin's reset.
 
-use std::{num::NonZeroU64, sync::Arc};
+use std::sync::Arc;
 
 use base::clock;
-use limits::Rule;
+use limits::{Rule, Timestamp};
 use model::{api::KeySelection, usage::QuotaUsage};
 use serde::{Deserialize, Serialize};
 
-use super::{View, view::named_usage};
+use super::{View, quotas::describe};
 use crate::cluster::questions::Question;
 
 /// The maximum number of keys in an answer.
 const KEYS_MAX: usize = 10_000;
-/// How long a request counts for a rate limit at most, in seconds: for two windows.
+/// How long the reset of a rate limit matters at most, in seconds. Version 0.2.0 counts a request
+/// for up to two windows.
 const COUNTED_S_MAX: u64 = 2 * Rule::WINDOW_MS_MAX as u64 / 1_000;
 
 /// Asks for the selected keys whose names a node knows. The Raft log has no names of rate limits,
@@ -29,25 +30,33 @@ impl Question for FindKeys {
     type Answer = Vec<QuotaUsage>;
 }
 
-pub(super) async fn find_keys(view: Arc<View>, question: FindKeys) -> Result<Vec<QuotaUsage>, String> {
-    let find = move |view: &View| {
-        let names = view.names(&question.selection);
-        if question.of_quotas {
-            let quotas = names.values().filter(|name| name.quota.is_some());
-            return quotas.map(named_usage).take(KEYS_MAX).collect::<Vec<_>>();
-        }
-        let ends_at_s = clock::unix_s() + COUNTED_S_MAX;
-        let counted = view.rates.limiter().long_windows(clock::unix_us());
-        let named = counted.filter_map(|known| names.get(&known.own.key));
-        named.map(|name| QuotaUsage { ends_at_s, ..named_usage(name) }).take(KEYS_MAX).collect::<Vec<_>>()
-    };
-    view.scan(find).await
+/// Answers [`FindKeys`].
+pub(super) async fn respond(view: Arc<View>, question: FindKeys) -> Result<Vec<QuotaUsage>, String> {
+    view.scan(move |view| view.find_keys(&question)).await
 }
 
 impl View {
-    /// Waits until the limiter has applied this number of resets to a key.
-    pub(crate) async fn until_reset(&self, key: NonZeroU64, resets: u32) {
-        // The sender is a field, so this can't fail.
-        let _ = self.seeded.subscribe().wait_for(|()| self.rates.limiter().resets(key) >= resets).await;
+    fn find_keys(&self, question: &FindKeys) -> Vec<QuotaUsage> {
+        let now = Timestamp::now();
+        let is_wanted = |rule: Rule| match question.of_quotas {
+            true => rule.period().is_some_and(|period| period.ends_at() > now),
+            false => rule.has_long_window(),
+        };
+
+        let mut found = Vec::new();
+        self.limiter.for_each_key(now, |usage, name| {
+            let Some(name) = name.filter(|_| found.len() < KEYS_MAX && is_wanted(usage.rule)) else { return };
+            if question.selection.matches(&name.limit.policy, &name.by) {
+                found.push(describe(usage.key, usage.rule, name));
+            }
+        });
+
+        if !question.of_quotas {
+            let ends_at_s = clock::unix_s() + COUNTED_S_MAX;
+            for key in &mut found {
+                key.ends_at_s = ends_at_s;
+            }
+        }
+        found
     }
 }

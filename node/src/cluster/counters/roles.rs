@@ -1,4 +1,4 @@
-//! Which nodes share the limits, and whether they are isolated from most voters (docs/adr/0095).
+//! The roles of the members, and whether this node is isolated from most voters (docs/adr/0095).
 
 use std::collections::BTreeSet;
 
@@ -12,15 +12,6 @@ pub(crate) struct Roles {
     pub(crate) voters: Vec<NodeId>,
     /// The members that have shut down gracefully.
     pub(crate) stopped: Vec<NodeId>,
-}
-
-/// The nodes on this node's side of a partition.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Reachability {
-    /// The number of reachable nodes, including this one.
-    pub(super) nodes: u32,
-    /// True if these nodes have no majority of the voters.
-    pub(super) is_isolated: bool,
 }
 
 impl Roles {
@@ -41,19 +32,18 @@ impl Roles {
         self.stopped.contains(&id)
     }
 
-    /// Returns how many nodes share the limits, and whether they are isolated. `is_reached` says
-    /// whose datagrams arrive. Silent members that have shut down gracefully don't count.
+    /// True if this node reaches no majority of the voters. `is_reached` says whose datagrams
+    /// arrive. Silent members that have shut down gracefully don't count.
     ///
     /// The side with most of the voters is not isolated, however many other members are missing.
     /// Whether Raft has a leader does not matter here: gossip and Raft use separate connections,
     /// and one can fail without the other.
-    pub(super) fn reachability(
+    pub(super) fn is_isolated(
         &self,
         me: NodeId,
         members: &BTreeSet<NodeId>,
         is_reached: impl Fn(NodeId) -> bool,
-    ) -> Reachability {
-        let mut nodes = 0_u32;
+    ) -> bool {
         let mut voters = 0_u32;
         let mut reached_voters = 0_u32;
         let mut is_any_missing = false;
@@ -64,13 +54,12 @@ impl Roles {
             }
             let votes = self.votes(id);
             is_any_missing |= !is_reached;
-            nodes += u32::from(is_reached);
             voters += u32::from(votes);
             reached_voters += u32::from(votes && is_reached);
         }
 
         let has_majority = 2 * reached_voters > voters;
-        Reachability { nodes, is_isolated: is_any_missing && !has_majority }
+        is_any_missing && !has_majority
     }
 }
 
@@ -78,35 +67,27 @@ impl Roles {
 mod tests {
     use super::*;
 
-    /// The reachability of the first node in `side`. The nodes 1 to 3 vote.
-    fn reachability(members: u64, stopped: &[u64], side: &[u64]) -> Reachability {
+    /// True if the first node in `side` is isolated. The nodes 1 to 3 vote.
+    fn is_isolated(members: u64, stopped: &[u64], side: &[u64]) -> bool {
         let stopped = stopped.iter().copied().map(NodeId).collect();
         let roles = Roles { voters: (1..=3).map(NodeId).collect(), stopped };
-        roles.reachability(NodeId(side[0]), &(1..=members).map(NodeId).collect(), |id| side.contains(&id.0))
-    }
-
-    fn connected(nodes: u32) -> Reachability {
-        Reachability { nodes, is_isolated: false }
-    }
-
-    fn isolated(nodes: u32) -> Reachability {
-        Reachability { nodes, is_isolated: true }
+        roles.is_isolated(NodeId(side[0]), &(1..=members).map(NodeId).collect(), |id| side.contains(&id.0))
     }
 
     #[test]
     fn a_side_without_most_voters_is_isolated() {
-        assert_eq!(reachability(3, &[], &[1, 2]), connected(2));
-        assert_eq!(reachability(3, &[], &[3]), isolated(1));
-        assert_eq!(reachability(12, &[], &[4, 1, 2]), connected(3));
-        assert_eq!(reachability(12, &[], &[3, 5, 6, 7, 8, 9, 10, 11, 12]), isolated(9));
+        assert!(!is_isolated(3, &[], &[1, 2]));
+        assert!(is_isolated(3, &[], &[3]));
+        assert!(!is_isolated(12, &[], &[4, 1, 2]));
+        assert!(is_isolated(12, &[], &[3, 5, 6, 7, 8, 9, 10, 11, 12]));
     }
 
     #[test]
     fn a_member_that_has_stopped_does_not_count_until_it_is_heard() {
-        assert_eq!(reachability(3, &[2, 3], &[1]), connected(1));
-        assert_eq!(reachability(6, &[5, 6], &[4]), isolated(1));
-        assert_eq!(reachability(5, &[1, 2, 3], &[4, 5]), connected(2));
-        assert_eq!(reachability(3, &[2, 3], &[1, 2]), connected(2));
-        assert_eq!(reachability(3, &[3], &[3]), isolated(1));
+        assert!(!is_isolated(3, &[2, 3], &[1]));
+        assert!(is_isolated(6, &[5, 6], &[4]));
+        assert!(!is_isolated(5, &[1, 2, 3], &[4, 5]));
+        assert!(!is_isolated(3, &[2, 3], &[1, 2]));
+        assert!(is_isolated(3, &[3], &[3]));
     }
 }

@@ -1,141 +1,129 @@
-use base::clock;
-use limits::{Decision, Record, Rule};
+use limits::{Key, KeyName, LimitName, Period, PolicyId, Request, Rule, Scope, Span};
+use model::{Usage, api::KeySelection};
 
 use super::*;
 
-/// 100 requests a day: the test uses the real clock, so the window must not end during the test.
-const RULE: (u32, u32) = (100, 86_400_000);
+/// The tests use the real clock, so the window must not end during a test.
+const DAY: Span = Span::Window { length_ms: 86_400_000, scope: Scope::Cluster };
+const FAR_PERIOD: Span = Span::Period(Period { number: 1, ends_at_minute: u32::MAX });
 
 impl Counters {
     /// Counters with room for a few keys.
     pub(crate) fn for_tests(registry: &gateway::Registry) -> Self {
-        let settings = limits::Settings { keys: 100, shared_keys: 10, peers: NUMBERS_MAX, seed: 1 };
-        let (rates, pushers) = RateLimits::new(settings);
-        Self::new(rates, pushers, registry).unwrap()
+        let rates = RateLimits::new(limits::Settings { keys: 100, seed: 1 });
+        Self::new(rates, true, registry).unwrap()
     }
 }
 
-fn counters() -> Counters {
-    Counters::for_tests(&gateway::Registry::new())
+fn process(node: u64, at_ms: u64) -> NodeProcess {
+    NodeProcess { node: NodeId(node), at_ms }
 }
 
-fn members(many: u64) -> BTreeMap<NodeId, Option<SocketAddr>> {
-    (1..=many).map(|node| (NodeId(node), None)).collect()
+fn counters(me: NodeProcess) -> Counters {
+    let counters = Counters::for_tests(&gateway::Registry::new());
+    counters.view.set_start(me);
+    counters
 }
 
-/// Tries `times` requests with the same key. Returns how many are admitted.
-fn admitted(counters: &Counters, times: u32) -> u32 {
-    let rule = Rule::new(RULE.0, RULE.1).unwrap();
-    let limiter = counters.rates().limiter();
-    // A record of a peer takes effect within a millisecond.
-    let now_us = clock::unix_us() + 2_000;
-    let ask = || limiter.acquire(std::num::NonZeroU64::MIN, rule, 1, now_us, &mut false);
-    (0..times).map(|_| u32::from(matches!(ask(), Decision::Admit { .. }))).sum()
+fn members(count: u64) -> BTreeMap<NodeId, Option<SocketAddr>> {
+    (1..=count).map(|node| (NodeId(node), None)).collect()
+}
+
+/// Tries `times` requests under a limit of 100. Returns how many are admitted.
+fn admitted(counters: &Counters, span: Span, times: usize) -> usize {
+    let rule = Rule::new(100, span, PolicyId::default()).unwrap();
+    let request = Request { key: Key::MIN, rule, cost: 1 };
+    let limiter = &counters.view.limiter;
+    let admitted = (0..times).filter_map(|_| limiter.acquire(request, Timestamp::now()).admission).count();
+
+    let limit = Arc::new(LimitName { policy: "all".to_owned(), limit: None });
+    limiter.set_name(Key::MIN, KeyName { limit, by: "".into() });
+    admitted
+}
+
+/// Carries the datagrams that are due from one node to another.
+fn deliver(from: &mut Counters, to: &mut Counters) {
+    let sender = from.view.start();
+    from.make_due();
+    from.send_due(&members(3), Instant::now(), |body, receivers| {
+        assert!(receivers.contains(&to.view.me()));
+        to.receive(sender, body).unwrap();
+    });
+}
+
+fn usage_by_node(counters: &Counters) -> Vec<(u64, u64)> {
+    let most_used = counters.view.most_used(1, |_| true, &KeySelection::default(), &Default::default());
+    most_used.items[0].by_node.iter().map(|(node, used)| (node.0, *used)).collect()
 }
 
 #[test]
 fn an_idle_node_sends_nothing_and_is_isolated_when_the_timeouts_have_passed() {
-    let mut counters = counters();
-    counters.view().set_start(NodeProcess { node: NodeId(1), at_ms: 1 });
-    let (members, start) = (members(3), Instant::now() + PEER_TIMEOUT);
+    let mut counters = counters(process(1, 1));
+    let limiter = counters.view.limiter.clone();
+    let start = Instant::now() + PEER_TIMEOUT;
     counters.hear(NodeId(2), 1, PEER_TIMEOUT, start);
     counters.hear(NodeId(3), 1, 3 * PEER_TIMEOUT, start);
+
     let mut at = start;
     for (nodes, next_at) in [(3, start + PEER_TIMEOUT), (2, start + 3 * PEER_TIMEOUT)] {
-        at = counters.send_due(&members, at, |_, _| panic!("nothing is due"));
-        assert_eq!((counters.view().reached(), at), ((nodes, false), next_at));
+        at = counters.send_due(&members(3), at, |_, _| panic!("nothing is due"));
+        assert_eq!((limiter.nodes(), limiter.is_isolated(), at), (nodes, false, next_at));
     }
-    counters.send_due(&members, at, |_, _| ());
-    assert_eq!(counters.view().reached(), (1, true));
+    counters.send_due(&members(3), at, |_, _| ());
+    assert_eq!((limiter.nodes(), limiter.is_isolated()), (1, true));
 }
 
 #[test]
 fn a_starting_node_is_not_isolated_while_distant_members_confirm_their_boots() {
-    let mut counters = counters();
-    counters.view().set_start(NodeProcess { node: NodeId(1), at_ms: 1 });
+    let mut counters = counters(process(1, 1));
     for step in 0..12_u32 {
         let waited = PEER_TIMEOUT / 2 * step;
         let now = counters.began_at + waited;
         counters.await_members(now);
         counters.send_due(&members(3), now, |_, _| ());
-        assert_eq!(counters.rates().limiter().is_isolated(), waited >= PEER_TIMEOUT_MAX, "{waited:?}");
+        assert_eq!(counters.view.limiter.is_isolated(), waited >= PEER_TIMEOUT_MAX, "{waited:?}");
     }
-}
-
-#[test]
-fn counters_reach_other_nodes_and_survive_a_restart_of_their_sender() {
-    let (mut one, mut other) = (counters(), counters());
-    one.view().set_start(NodeProcess { node: NodeId(1), at_ms: 1 });
-    other.view().set_start(NodeProcess { node: NodeId(2), at_ms: 1 });
-    let (members, now) = (members(2), Instant::now());
-    for (counters, peer) in [(&mut one, 2), (&mut other, 1)] {
-        counters.receive(NodeId(peer), 1, &wire::encode(&[]), now).unwrap();
-        counters.send_due(&members, now, |_, _| ());
-    }
-    assert_eq!(admitted(&one, 60), 60);
-    one.make_due();
-    let mut bodies = Vec::new();
-    one.send_due(&members, Instant::now(), |body, _| bodies.push(body.to_vec()));
-    assert_eq!(bodies.len(), 1);
-    // The record of an idle node. For a busy node, the receiver would add an estimate of the
-    // requests admitted since.
-    let wire::Body::Records(records) = wire::decode(&bodies[0]).unwrap() else { panic!("expected counts") };
-    let record = records[0];
-    let at_rest =
-        |current| wire::encode(&[Record { current, admitted_rate: 0.0, request_rate: 0.0, ..record }]);
-    assert_eq!(record.current, 60);
-    other.receive(NodeId(1), 1, &at_rest(60), now).unwrap();
-    // The restarted node has admitted ten more. The requests it admitted before count once.
-    other.receive(NodeId(1), 2, &at_rest(70), now).unwrap();
-    assert_eq!(admitted(&other, 100), 30);
-    other.update_reachable(&members, now);
-    let (used, keys) = other.view().most_used(10, &model::api::KeySelection::default(), &Default::default());
-    assert_eq!((keys, used[0].usage.remaining), (1, 0));
-    assert_eq!(used[0].by_node, [(NodeId(1), 70), (NodeId(2), 30)]);
 }
 
 #[test]
 fn a_node_that_starts_learns_its_own_counts_and_those_of_silent_nodes() {
-    let (mut running, mut starting) = (counters(), counters());
-    running.view().set_start(NodeProcess { node: NodeId(1), at_ms: 1 });
-    starting.view().set_start(NodeProcess { node: NodeId(2), at_ms: 2 });
-    let (members, now) = (members(2), Instant::now());
-    let window = u32::try_from(clock::unix_ms() / u64::from(RULE.1)).unwrap();
-    for (node, current) in [(2, 40), (3, 25)] {
-        let record = Record {
-            rule: Rule::new(RULE.0, RULE.1),
-            ..Record::new(std::num::NonZeroU64::MIN, window, current)
-        };
-        running.receive(NodeId(node), 1, &wire::encode(&[record]), now).unwrap();
+    let mut running = counters(process(1, 1));
+    for (node, requests) in [(2, 40), (3, 25)] {
+        let mut former = counters(process(node, 1));
+        assert_eq!(admitted(&former, DAY, requests), requests);
+        deliver(&mut former, &mut running);
     }
-    assert_eq!(admitted(&running, 5), 5);
-    running.update_reachable(&members, now + 2 * PEER_TIMEOUT);
+    assert_eq!(admitted(&running, DAY, 5), 5);
+    running.update_reachable(&members(3), Instant::now() + 2 * PEER_TIMEOUT);
+
+    let starting = counters(process(2, 2));
     for _ in 0..2 {
-        let answer = running.view().windows_for(NodeId(2));
-        // The future only waits for the next step.
-        let _ = futures::FutureExt::now_or_never(starting.view().learn_answer(answer));
-        starting.take_learned(now);
+        starting.view.learn_windows(running.view.windows_for(NodeId(2)));
     }
-    let (used, _) = starting.view().most_used(1, &model::api::KeySelection::default(), &Default::default());
-    assert_eq!(used[0].by_node, [(NodeId(1), 5), (NodeId(2), 40), (NodeId(3), 25)]);
+    assert_eq!(usage_by_node(&starting), [(1, 5), (2, 40), (3, 25)]);
+    assert_eq!(admitted(&starting, DAY, 100), 30);
 }
 
 #[test]
-fn sending_stays_below_the_limit_of_bytes_per_second() {
-    let mut counters = counters();
-    let (members, now) = (members(50), Instant::now());
-    counters.not_before = now;
-    let (everyone, mut sent) = (members.keys().copied().collect::<Vec<_>>(), 0);
-    for _ in 0..1_000 {
-        counters.poll_at = Some(now);
-        if counters.not_before <= now {
-            counters.send(&everyone, now, &[1], 0, &mut |_, to| sent += to.len() * (1 + DATAGRAM_BYTES));
-        }
-    }
-    assert!(counters.not_before > now && sent <= 50 * (1 + DATAGRAM_BYTES), "{sent}");
-    assert_eq!(
-        counters.send_due(&members, now, |_, _| panic!("sent too early")).max(now),
-        counters.not_before
-    );
-    assert!(counters.receive(NodeId(2), 1, b"?", now).is_err());
+fn the_quota_usage_of_a_silent_process_is_reported_once_and_counts_once() {
+    let mut survivor = counters(process(1, 7));
+    let mut dead = counters(process(2, 9));
+    assert_eq!(admitted(&dead, FAR_PERIOD, 40), 40);
+    deliver(&mut dead, &mut survivor);
+    assert_eq!(admitted(&survivor, FAR_PERIOD, 5), 5);
+
+    let mut committed = Usage::default();
+    committed.apply(&survivor.view.unreported(10));
+    let counts = &committed.get(Key::MIN.get()).unwrap().counts;
+    let used: Vec<_> = counts.iter().map(|(process, count)| (*process, count.used)).collect();
+    assert_eq!(used, [(process(1, 7), 5), (process(2, 9), 40)]);
+
+    survivor.view.set_usage(committed);
+    assert_eq!(survivor.view.unreported(10), []);
+    assert_eq!(admitted(&survivor, FAR_PERIOD, 100), 55);
+}
+
+#[test]
+fn a_malformed_datagram_is_refused() {
+    assert_eq!(counters(process(1, 1)).receive(process(2, 1), b"?"), Err(Malformed));
 }

@@ -5,7 +5,7 @@
 use std::{io, net::SocketAddr, sync::Arc, time::Instant};
 
 use chitchat::ChitchatMessage;
-use model::NodeId;
+use model::{NodeId, usage::NodeProcess};
 use tokio::{sync::mpsc, time::sleep_until};
 
 use super::{
@@ -145,7 +145,8 @@ impl Reader {
         let mut heartbeat = None;
         match opened.kind {
             Kind::Counters => {
-                self.counters.receive(sender, started_ms, opened.body, now).map_err(|_| Drop::Message)?
+                let process = NodeProcess { node: sender, at_ms: started_ms };
+                self.counters.receive(process, opened.body).map_err(|_| Drop::Message)?;
             }
             Kind::Health => self.health.receive(sender, opened.body, now).map_err(|_| Drop::Message)?,
             Kind::Heartbeat => {

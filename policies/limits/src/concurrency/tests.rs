@@ -1,7 +1,7 @@
 use gateway::Plan;
 use policy::{
     CompiledPolicy,
-    host::{Compiler, HookQueue, Pushers},
+    host::{Compiler, HookQueue},
     support::RateLimits,
 };
 use testkit::{World, caller, config, run_under};
@@ -12,15 +12,12 @@ use crate::KIT;
 struct Node {
     world: World,
     plan: Plan,
-    pushers: Pushers,
 }
 
 impl Node {
     fn new() -> Self {
-        let settings = limits::Settings { keys: 100, shared_keys: 10, peers: 2, seed: 0 };
-        let (rates, pushers) = RateLimits::new(settings);
-        let world = World { rates: Some(rates), ..World::default() };
-        Self { world, plan: KIT.plan().install(&config(&[])).unwrap(), pushers }
+        let world = World { rates: Some(RateLimits::standalone()), ..World::default() };
+        Self { world, plan: KIT.plan().install(&config(&[])).unwrap() }
     }
 
     /// Runs the policy once. Returns the hooks that hold the request in flight.
@@ -44,11 +41,9 @@ impl Node {
 
 #[test]
 fn requests_in_flight_are_limited() {
-    let mut node = Node::new();
+    let node = Node::new();
     let built = KIT.policy(r#"{"type":"concurrency","by":"consumer","limit":4}"#).unwrap();
-    let mut held = node.in_flight(&built, 4);
-    node.pushers.in_flight.poll(1, |_| ());
-    held.extend(node.in_flight(&built, 9));
+    let mut held = node.in_flight(&built, 9);
     assert_eq!(held.len(), 4);
     let refusal = node.run(&built, |_| ()).unwrap_err();
     assert_eq!((refusal.code, refusal.reason), (Code::Exhausted, reasons::TOO_MANY_IN_FLIGHT));
@@ -59,7 +54,14 @@ fn requests_in_flight_are_limited() {
     assert!(node.run(&built, other).is_ok());
     held.truncate(1);
     assert_eq!(node.in_flight(&built, 9).len(), 3);
-    assert_eq!(node.world.rates.unwrap().next_name().unwrap().by, "address 127.0.0.1");
+
+    let mut names = Vec::new();
+    node.world
+        .rates
+        .unwrap()
+        .limiter()
+        .for_each_key(limits::Timestamp::EPOCH, |_, name| names.extend(name.cloned()));
+    assert!(names.iter().any(|name| &*name.by == "address 127.0.0.1"), "{names:?}");
 }
 
 #[test]

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use jiff::{Timestamp, ToSpan, Zoned, tz::TimeZone};
-use limits::Rule;
+use limits::{PolicyId, Rule, Span};
 
+const MINUTE_S: i64 = 60;
 const HOUR_S: i64 = 3_600;
 
 /// A period of the calendar.
@@ -22,7 +23,8 @@ pub(super) enum Length {
 /// A limit for each calendar period.
 #[derive(Debug)]
 pub(super) struct Calendar {
-    limit: u32,
+    /// The limit, for any period.
+    rule: Rule,
     length: Length,
     zone: TimeZone,
     /// The last computed period, which is usually the current one.
@@ -41,14 +43,15 @@ pub(super) struct Period {
 
 impl Calendar {
     /// Returns `None` if the limit is 0 or too large.
-    pub(super) fn new(limit: u32, length: Length, zone: TimeZone) -> Option<Self> {
+    pub(super) fn new(limit: u32, length: Length, zone: TimeZone, policy: PolicyId) -> Option<Self> {
         // An empty period, so that the first use computes the real one.
-        let never = Period { begins_us: 0, ends_us: 0, rule: Rule::for_period(limit, 1)? };
-        Some(Self { limit, length, zone, cached: ArcSwap::from(Arc::new(never)) })
+        let rule = Rule::new(limit, Span::Period(limits::Period { number: 1, ends_at_minute: 0 }), policy)?;
+        let never = Period { begins_us: 0, ends_us: 0, rule };
+        Some(Self { rule, length, zone, cached: ArcSwap::from(Arc::new(never)) })
     }
 
     pub(super) fn limit(&self) -> u32 {
-        self.limit
+        self.rule.limit()
     }
 
     /// Returns the counter kind, which keeps these counters apart from those of windows, other
@@ -98,10 +101,11 @@ impl Calendar {
         let us = |at: &Zoned| u64::try_from(at.timestamp().as_microsecond()).ok();
         // Periods are longer than an hour, so each has a unique number.
         let number = u32::try_from(begins.timestamp().as_second().div_euclid(HOUR_S)).ok()?;
+        let ends_at_minute = u32::try_from(ends.timestamp().as_second().div_euclid(MINUTE_S)).ok()?;
         Some(Period {
             begins_us: us(&begins)?,
             ends_us: us(&ends)?,
-            rule: Rule::for_period(self.limit, number)?,
+            rule: self.rule.for_period(limits::Period { number, ends_at_minute }),
         })
     }
 }
@@ -115,12 +119,14 @@ mod tests {
     }
 
     fn period(length: Length, zone: &str, at: &str) -> (String, String) {
-        let calendar = Calendar::new(5, length, TimeZone::get(zone).unwrap()).unwrap();
+        let calendar = Calendar::new(5, length, TimeZone::get(zone).unwrap(), PolicyId::default()).unwrap();
         let period = calendar.at(us(at));
         assert_eq!(calendar.at(period.begins_us), period);
         assert_eq!(calendar.at(period.ends_us - 1), period);
         let next = calendar.at(period.ends_us);
-        assert!(next.begins_us == period.ends_us && next.rule.period() > period.rule.period());
+        assert_eq!(next.begins_us, period.ends_us);
+        assert!(next.rule.period().unwrap().number > period.rule.period().unwrap().number);
+        assert_eq!(period.rule.period().unwrap().ends_at().as_micros(), period.ends_us);
         let text = |us: u64| Timestamp::from_microsecond(us.try_into().unwrap()).unwrap().to_string();
         (text(period.begins_us), text(period.ends_us))
     }

@@ -1,20 +1,11 @@
 //! The charges of a request, which are corrected when its final cost is known.
 
-use std::{num::NonZeroU64, sync::Arc};
+use std::sync::Arc;
 
 use http::{HeaderMap, HeaderName, Response};
-use limits::Rule;
+use limits::{Limiter, Receipt, Timestamp};
 use policy::{ResponseBody, ResponseFacts, ResponseHook, support::RateLimits};
 use smallvec::SmallVec;
-
-/// The charge of a request on one counter.
-#[derive(Debug, Clone)]
-pub(super) struct Charge {
-    /// The key of the counter.
-    pub(super) key: NonZeroU64,
-    pub(super) rule: Rule,
-    pub(super) cost: u32,
-}
 
 /// A response header with the cost of the request.
 #[derive(Debug, PartialEq, Eq)]
@@ -39,35 +30,67 @@ impl CostHeader {
 /// Corrects the counters when the response arrives, or when a later limit refuses the request.
 #[derive(Debug)]
 pub(super) struct Charges {
-    pub(super) charges: SmallVec<[Charge; 2]>,
-    /// When the request was charged, in microseconds since the Unix epoch.
-    pub(super) at_us: u64,
+    /// One for each limit.
+    receipts: SmallVec<[Receipt; 2]>,
     /// The header with the cost, if the upstream decides it. Clients don't get the header.
-    pub(super) header: Option<Arc<CostHeader>>,
+    header: Option<Arc<CostHeader>>,
+    /// Set if some receipts are for holds, which must be settled also without a response.
+    limiter: Option<Arc<Limiter>>,
+}
+
+impl Charges {
+    pub(super) fn new(header: Option<Arc<CostHeader>>) -> Self {
+        Self { receipts: SmallVec::new(), header, limiter: None }
+    }
+
+    /// Returns the number of receipts.
+    pub(super) fn len(&self) -> usize {
+        self.receipts.len()
+    }
+
+    pub(super) fn add(&mut self, receipt: Receipt) {
+        self.receipts.push(receipt);
+    }
+
+    /// Makes the costs final if the exchange ends without a response.
+    pub(super) fn settle_on_drop(&mut self, limiter: &Arc<Limiter>) {
+        self.limiter.get_or_insert_with(|| limiter.clone());
+    }
+}
+
+impl Drop for Charges {
+    fn drop(&mut self) {
+        let Some(limiter) = &self.limiter else { return };
+        for receipt in self.receipts.drain(..) {
+            limiter.confirm(receipt);
+        }
+    }
 }
 
 impl ResponseHook for Charges {
     fn refund(&mut self, rates: &RateLimits) {
-        for charge in self.charges.drain(..) {
-            rates.refund(charge.key, charge.rule, charge.cost, self.at_us);
+        for receipt in self.receipts.drain(..) {
+            rates.limiter().refund(receipt);
         }
     }
 
-    fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
+    fn respond(mut self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
         let mut reported = None;
         if let Some(header) = &self.header {
             // The header of a stored response has the cost of an earlier request.
             reported = (!facts.is_from_policy).then(|| header.read(response.headers()));
             response.headers_mut().remove(&header.name);
         }
-        for Charge { key, rule, cost: charged } in self.charges {
+        for receipt in self.receipts.drain(..) {
+            let charged = receipt.request.cost;
             // A quota is what a client may get. A rate limit also protects a failing target.
-            let is_free = facts.is_failure && rule.period().is_some();
+            let is_free = facts.is_failure && receipt.request.rule.period().is_some();
             let cost = if is_free { 0 } else { reported.unwrap_or(charged) };
-            if cost > charged {
-                facts.rates.charge(key, rule, cost - charged, (facts.now_us)());
-            } else if cost < charged {
-                facts.rates.refund(key, rule, charged - cost, self.at_us);
+            let limiter = facts.rates.limiter();
+            if cost == charged {
+                limiter.confirm(receipt);
+            } else {
+                limiter.settle(receipt, cost, Timestamp::from_micros((facts.now_us)()));
             }
         }
     }

@@ -7,6 +7,7 @@
 use std::{
     cell::{Cell, RefCell},
     sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -100,6 +101,11 @@ pub(super) fn exhausted(limit: &Limit, after_s: u64) -> Option<HeaderValue> {
     header.value()
 }
 
+/// Rounds up, so that a client that waits for this many seconds is not too early.
+pub(super) fn whole_seconds(time: Duration) -> u64 {
+    time.as_secs() + u64::from(time.subsec_nanos() > 0)
+}
+
 thread_local! {
     static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
@@ -119,9 +125,9 @@ impl LimitHeader {
         Self { text, is_wanted }
     }
 
-    pub(super) fn admitted(&mut self, limit: &Limit, remaining: u32, left_us: u64) {
+    pub(super) fn admitted(&mut self, limit: &Limit, remaining: u32, refill_after: Duration) {
         if self.is_wanted {
-            self.item(limit, remaining, left_us.div_ceil(1_000_000));
+            self.item(limit, remaining, whole_seconds(refill_after));
         }
     }
 

@@ -2,9 +2,10 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use base::{clock, media_type};
+use base::media_type;
 use bytes::Bytes;
 use http::{Response, StatusCode, header};
+use limits::Timestamp;
 use policy::{
     BodyEnd, BodyError, BodyFilter, CostReport, Delivery, Exchange, ResponseBody, ResponseFacts,
     ResponseHook,
@@ -14,11 +15,13 @@ use policy::{
 
 use super::{
     body_cost::BodyCost,
-    reservation::Reservation,
     spec::Cost,
     tokens::{self, Estimate},
 };
-use crate::usage::{Format, HideUsage, LastEvent, OutputCounter, Usage, UsageReader};
+use crate::{
+    reservation::Reservation,
+    usage::{Format, HideUsage, LastEvent, OutputCounter, Usage, UsageReader},
+};
 
 /// The open reservations of a request. Dropping the meter settles them.
 #[derive(Debug)]
@@ -93,8 +96,10 @@ impl Meter {
 impl Drop for Meter {
     fn drop(&mut self) {
         let unmeasured = if self.delivery.has_reached_target() { self.estimate.amount } else { 0 };
-        let (cost, now_us) = (self.measured.unwrap_or(unmeasured), clock::unix_us());
-        self.reservations.drain(..).for_each(|reservation| reservation.settle(cost, now_us));
+        let cost = self.measured.unwrap_or(unmeasured);
+        for reservation in self.reservations.drain(..) {
+            reservation.settle(cost, Timestamp::now());
+        }
         self.report(cost);
     }
 }

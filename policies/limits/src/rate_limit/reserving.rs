@@ -1,20 +1,24 @@
 //! Admits requests whose cost is known only from the response body. Each reserves an estimate.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use http::{HeaderValue, header::RETRY_AFTER};
-use limits::Decision;
+use limits::Request;
 use policy::{BodyUse, Declaration, Exchange, Policy, Refusal, Verdict};
 
 use super::{
     Limit, RateLimit,
+    fields::whole_seconds,
     meter::Meter,
-    reservation::{Reserved, Reserving, reserve},
+    refill_after,
     spec::Cost,
     tokens::{Endpoint, Estimate},
 };
-use crate::partition::Partition;
+use crate::{
+    partition::Partition,
+    reservation::{Reserved, Reserving, reserve},
+};
 
 /// The longest `Retry-After`, in seconds. A refund can make room at any time, and Anthropic's clients obey
 /// even a delay of hours.
@@ -31,6 +35,14 @@ pub(super) struct ReservingLimit {
 struct Claim {
     partition: Partition,
     estimate: Estimate,
+}
+
+/// The decision of one limit.
+struct Outcome {
+    /// The index of the limit.
+    at: usize,
+    request: Request,
+    reserved: Reserved,
 }
 
 impl Policy for ReservingLimit {
@@ -80,57 +92,62 @@ impl ReservingLimit {
                 "The request may cost {amount}{unit}, which is more than the whole limit of {limit}. \
                  Send a smaller one, or ask for less output."
             );
-            let mut refusal = self.policy.refusal(&claim.partition, at, 0, text);
+            let mut refusal = self.policy.refusal(&claim.partition, at, Duration::ZERO, text);
             // Waiting does not help.
             refusal.headers.retain(|(name, _)| *name != RETRY_AFTER && *name != super::fields::RATELIMIT);
             return self.refuse(exchange, claim.estimate, refusal);
         }
-        let (mut decided, mut waiting) = (Vec::with_capacity(limits.len()), Vec::new());
+
+        let now = crate::decision_time(exchange);
+        let mut decided = Vec::with_capacity(limits.len());
+        let mut waiting = Vec::new();
         for (at, limit) in limits.iter().enumerate() {
-            let current = limit.at(&claim.partition, exchange.now_us);
-            match reserve(exchange.rates, current.key, current.rule, amount, exchange.now_us) {
-                Reserving::Decided(Reserved { decision: Decision::Refuse { retry_after_us }, .. }) => {
-                    return self.refuse_for_limit(claim, at, retry_after_us, exchange);
+            let request = limit.request(&claim.partition, amount, now);
+            match reserve(exchange.rates.limiter(), request, now) {
+                Reserving::Decided(reserved) if reserved.reservation.is_none() => {
+                    return self.decide(claim, vec![Outcome { at, request, reserved }], exchange);
                 }
-                Reserving::Decided(reserved) => decided.push((at, reserved)),
-                Reserving::Waiting(future) => waiting.push(async move { (at, future.await) }),
+                Reserving::Decided(reserved) => decided.push(Outcome { at, request, reserved }),
+                Reserving::Waiting(future) => {
+                    waiting.push(async move { Outcome { at, request, reserved: future.await } })
+                }
             }
         }
+
         if waiting.is_empty() {
             return self.decide(claim, decided, exchange);
         }
         let this = self.clone();
         Ok(Verdict::wait(async move {
             decided.extend(join_all(waiting).await);
-            decided.sort_by_key(|(at, _)| *at);
+            decided.sort_by_key(|outcome| outcome.at);
             move |exchange: &mut Exchange<'_>| this.decide(claim, decided, exchange)
         }))
     }
 
-    /// Admits the request if all limits do. `decided` has the index and the decision of each limit.
+    /// Admits the request if all limits do.
     fn decide(
         &self,
         claim: Claim,
-        decided: Vec<(usize, Reserved)>,
+        decided: Vec<Outcome>,
         exchange: &mut Exchange<'_>,
     ) -> Result<Verdict, Refusal> {
         let policy = &*self.policy;
         let mut limit_header = policy.limit_header();
         let mut reservations = Vec::with_capacity(decided.len());
-        for (at, Reserved { decision, reservation }) in decided {
+        let now = crate::decision_time(exchange);
+        for Outcome { at, request, reserved } in decided {
             let limit = &policy.limits[at];
-            let current = limit.at(&claim.partition, exchange.now_us);
-            match decision {
-                Decision::Admit { remaining, refill_us, .. } => {
-                    reservations.extend(reservation);
-                    limit_header.admitted(limit, remaining, refill_us.unwrap_or(current.left_us));
-                    policy.report_name(limit, &current, exchange);
-                }
-                Decision::Refuse { retry_after_us } => {
-                    return self.refuse_for_limit(claim, at, retry_after_us, exchange);
-                }
-            }
+            policy.name_key(limit, request.key, &reserved.decision, exchange);
+            let refill_after = refill_after(request, &reserved.decision, now);
+
+            let Some(admission) = reserved.decision.admission else {
+                return self.refuse_for_limit(claim, at, refill_after, exchange);
+            };
+            reservations.extend(reserved.reservation);
+            limit_header.admitted(limit, admission.remaining, refill_after);
         }
+
         policy.admit(&claim.partition, limit_header, exchange);
         Meter::start(&policy.cost, claim.estimate, reservations, exchange);
         Ok(Verdict::Pass)
@@ -141,24 +158,21 @@ impl ReservingLimit {
         &self,
         claim: Claim,
         at: usize,
-        retry_after_us: u64,
+        retry_after: Duration,
         exchange: &mut Exchange<'_>,
     ) -> Result<Verdict, Refusal> {
         if claim.estimate.is_free {
             return Ok(Verdict::Pass);
         }
         let limit = &self.policy.limits[at];
-        let current = limit.at(&claim.partition, exchange.now_us);
-        self.policy.report_name(limit, &current, exchange);
-        let after_us = current.ends_at_s.map_or(retry_after_us, |_| retry_after_us.min(current.left_us));
         let (amount, unit) = (claim.estimate.amount, unit(limit));
         let text = match amount {
             0 => "The limit is used up.".to_owned(),
             _ => format!("The request may cost {amount}{unit}, which is more than the rest of the limit."),
         };
-        let mut refusal = self.policy.refusal(&claim.partition, at, after_us, text);
+        let mut refusal = self.policy.refusal(&claim.partition, at, retry_after, text);
         if let Some((_, value)) = refusal.headers.iter_mut().find(|(name, _)| *name == RETRY_AFTER) {
-            *value = HeaderValue::from(after_us.div_ceil(1_000_000).min(RETRY_AFTER_S_MAX));
+            *value = HeaderValue::from(whole_seconds(retry_after).min(RETRY_AFTER_S_MAX));
         }
         self.refuse(exchange, claim.estimate, refusal)
     }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use expression::Program;
 use http::HeaderName;
 use jiff::tz::TimeZone;
-use limits::{Rule, Scope};
+use limits::{LimitName, PolicyId, Rule, Scope};
 use model::Name;
 use policy::{
     BodyUse, BuildContext, Declaration, Exchange, Refusal, Violations, facts::body_scope, message::reading,
@@ -82,7 +82,14 @@ pub(super) trait CompileLimit {
     fn amounts(&self) -> (Option<u32>, Option<u32>);
 
     /// Compiles the limit. Errors are reported at this path.
-    fn span(&self, amount: u32, scope: Scope, path: &str, violations: &mut Violations) -> Option<Span>;
+    fn span(
+        &self,
+        amount: u32,
+        scope: Scope,
+        policy: PolicyId,
+        path: &str,
+        violations: &mut Violations,
+    ) -> Option<Span>;
 }
 
 /// A number of requests or tokens in each day, week or month.
@@ -118,7 +125,14 @@ impl CompileLimit for Quota {
         (self.requests, self.tokens)
     }
 
-    fn span(&self, amount: u32, scope: Scope, path: &str, violations: &mut Violations) -> Option<Span> {
+    fn span(
+        &self,
+        amount: u32,
+        scope: Scope,
+        policy: PolicyId,
+        path: &str,
+        violations: &mut Violations,
+    ) -> Option<Span> {
         if scope != Scope::Cluster {
             let message = "is not possible for a quota: all nodes count it together, so remove scope: node";
             violations.add(path.to_owned(), message.to_owned());
@@ -129,7 +143,7 @@ impl CompileLimit for Quota {
                 format!("{:?} is not a time zone: write for example Europe/Berlin or UTC", self.time_zone);
             violations.add(format!("{path}.time_zone"), message);
         }
-        Calendar::new(amount, self.per, zone.ok()?).map(Span::Calendar)
+        Calendar::new(amount, self.per, zone.ok()?, policy).map(Span::Calendar)
     }
 }
 
@@ -300,6 +314,7 @@ impl<A> Spec<A> {
         let (name, mut violations) = (context.name, Violations::default());
         let by = partition::compile(self.by, "by", &mut violations);
         let scope = self.scope.compile(self.on_partition, &mut violations);
+        let policy = PolicyId::from_name(name.as_str());
         let mut limits = Vec::with_capacity(self.limits.len() + 1);
         if self.limit.is_some() != self.limits.is_empty() {
             violations.add("", "needs either limit or limits".to_owned());
@@ -313,8 +328,9 @@ impl<A> Spec<A> {
                 violations.add(path, "needs either requests or tokens".to_owned());
                 continue;
             };
-            let (span, counts_tokens) = (quota.span(amount, scope, &path, &mut violations), tokens.is_some());
-            limits.extend(span.map(|span| Limit { name: which.cloned(), label, span, counts_tokens }));
+            let Some(span) = quota.span(amount, scope, policy, &path, &mut violations) else { continue };
+            let name = Arc::new(LimitName { policy: name.to_string(), limit: which.map(Name::to_string) });
+            limits.push(Limit { name, label, span, counts_tokens: tokens.is_some() });
         }
         let counts_tokens = check_unit(&limits, context, &mut violations);
         limits.sort_by_key(|limit| std::cmp::Reverse(limit.order()));
@@ -361,7 +377,8 @@ fn check_unit(limits: &[Limit], context: BuildContext<'_>, violations: &mut Viol
     };
     let (unit, other) = if counts_tokens { ("tokens", "requests") } else { ("requests", "tokens") };
     for limit in limits.iter().filter(|limit| limit.counts_tokens != counts_tokens) {
-        let path = limit.name.as_ref().map_or_else(|| "limit".to_owned(), |which| format!("limits.{which}"));
+        let path =
+            limit.name.limit.as_ref().map_or_else(|| "limit".to_owned(), |which| format!("limits.{which}"));
         let message =
             format!("the policy counts {unit}: write {unit} here too, or limit {other} by a second policy");
         violations.add(format!("{path}.{other}"), message);
@@ -379,16 +396,24 @@ impl CompileLimit for Rate {
         (self.requests, self.tokens)
     }
 
-    fn span(&self, amount: u32, scope: Scope, path: &str, violations: &mut Violations) -> Option<Span> {
-        self.rule(amount, path, violations).map(|rule| Span::Window(rule.with_scope(scope)))
+    fn span(
+        &self,
+        amount: u32,
+        scope: Scope,
+        policy: PolicyId,
+        path: &str,
+        violations: &mut Violations,
+    ) -> Option<Span> {
+        let burst = self.burst.unwrap_or(amount);
+        let length_ms = self.window_ms(amount, burst, path, violations)?;
+        Rule::new(burst, limits::Span::Window { length_ms, scope }, policy).map(Span::Window)
     }
 }
 
 impl Rate {
-    /// Returns a rule with the same average rate that admits at most `burst` requests at once: its
-    /// window is the time in which `burst` requests are permitted on average.
-    fn rule(&self, amount: u32, path: &str, violations: &mut Violations) -> Option<Rule> {
-        let burst = self.burst.unwrap_or(amount);
+    /// Returns the time in which `burst` requests are permitted on average. A limit of `burst`
+    /// requests in that window has the same average rate.
+    fn window_ms(&self, amount: u32, burst: u32, path: &str, violations: &mut Violations) -> Option<u32> {
         let per_ms = self.per.as_millis();
         let window_ms = (per_ms * u128::from(burst)).div_ceil(u128::from(amount));
         let window_ms = u64::try_from(window_ms).unwrap_or(u64::MAX);
@@ -403,7 +428,7 @@ impl Rate {
             violations.add(format!("{path}.{field}"), message);
             return None;
         }
-        Rule::new(burst, u32::try_from(window_ms).ok()?)
+        u32::try_from(window_ms).ok()
     }
 }
 

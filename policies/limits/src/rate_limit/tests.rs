@@ -40,14 +40,21 @@ impl Outcome {
 
 impl Node {
     fn new() -> Self {
-        let settings = limits::Settings { keys: 100, shared_keys: 10, peers: 2, seed: 0 };
-        let world = World { rates: Some(RateLimits::new(settings).0), ..World::default() };
+        let world = World { rates: Some(RateLimits::standalone()), ..World::default() };
         let plan = KIT.plan().install(&config(&[])).unwrap();
         Self { world, plan, now_us: 20_000 * 86_400_000_000 }
     }
 
     fn rates(&self) -> &RateLimits {
         self.world.rates.as_ref().unwrap()
+    }
+
+    /// Returns the usage and the name of each key that is in use.
+    fn keys(&self) -> Vec<(limits::Usage, Option<KeyName>)> {
+        let mut keys = Vec::new();
+        let now = Timestamp::from_micros(self.now_us);
+        self.rates().limiter().for_each_key(now, |usage, name| keys.push((usage, name.cloned())));
+        keys
     }
 
     fn run(&self, policy: &CompiledPolicy, prepare: impl FnOnce(&mut Exchange<'_>)) -> Outcome {
@@ -269,7 +276,8 @@ fn an_isolated_node_follows_on_partition() {
     for (kind, per) in [("rate-limit", "1m"), ("quota", "month")] {
         let admits = |field: &str| {
             let node = Node::new();
-            node.rates().limiter().set_nodes(1, true);
+            let peers = limits::Peers { has_members: true, is_isolated: true, ..Default::default() };
+            limits::Pusher::new(node.rates().limiter().clone()).set_peers(peers, Timestamp::EPOCH);
             let text = format!(r#"{{"type":"{kind}",{field}"limit":{{"requests":8,"per":"{per}"}}}}"#);
             let built = KIT.policy(&text).unwrap();
             let refused = node.run(&built, |_| ()).refused.map(|refusal| refusal.code);
@@ -375,13 +383,12 @@ fn reported_names_hide_credentials() {
         exchange.headers.insert("x-t", "t".repeat(100).parse().unwrap());
     };
     assert_eq!(node.admits(&built, 2, prepare), 1);
-    let named = node.rates().next_name().unwrap();
-    assert_eq!((named.policy, named.limit), (name("p"), None));
+    let named = node.keys().remove(0).1.unwrap();
+    assert_eq!(*named.limit, LimitName { policy: "p".to_owned(), limit: None });
     assert_eq!(
-        named.by,
+        &*named.by,
         format!("address 127.0.0.1, consumer acme, x-api-token (hidden), x-t {}", "t".repeat(64))
     );
-    assert_eq!(node.rates().limiter().usage(node.now_us).next().unwrap().key, named.key);
 }
 
 #[test]
@@ -456,10 +463,9 @@ fn a_quota_counts_by_calendar_period() {
     // The day with the number 20,000 is 2024-10-04, and this is its first second in UTC. October
     // has a day with 25 hours in Berlin.
     assert_eq!(first.header("ratelimit"), r#""p/month";r=2;t=2415600, "p/day";r=1;t=86400"#);
-    let named: Vec<_> = std::iter::from_fn(|| node.rates().next_name()).collect();
-    let month = named[0].quota.unwrap();
-    assert_eq!((month.limit, month.ends_at_s), (3, 20_000 * 86_400 + 2_415_600));
-    assert_eq!((named[0].limit.clone(), named[1].limit.clone()), (Some(name("month")), Some(name("day"))));
+    let (month, named) = node.keys().into_iter().find(|(usage, _)| usage.rule.limit() == 3).unwrap();
+    assert_eq!(month.rule.period().unwrap().ends_at().as_micros(), node.now_us + 2_415_600_000_000);
+    assert_eq!(named.unwrap().limit.limit.as_deref(), Some("month"));
     assert_eq!(node.admits(&built, 5, |_| ()), 1);
     let refused = node.run(&built, |_| ());
     assert_eq!(
@@ -469,8 +475,8 @@ fn a_quota_counts_by_calendar_period() {
     // The next day starts with an unused quota. The month continues.
     node.now_us += 86_400_000_000;
     assert_eq!(node.admits(&built, 5, |_| ()), 1);
-    let known: Vec<_> = node.rates().limiter().periods().map(|known| known.admitted).collect();
-    assert_eq!(known.iter().sum::<u32>(), 6, "three of the month, and three of both days");
+    let used: u64 = node.keys().iter().map(|(usage, _)| usage.used).sum();
+    assert_eq!(used, 6, "three of the month, and three of both days");
 }
 
 #[test]

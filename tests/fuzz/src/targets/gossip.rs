@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use limits::wire;
+use limits::{Limiter, Pusher, Timestamp};
 use model::{NodeId, cluster::GossipKey};
 use node::{
     fuzzing::{
@@ -36,17 +36,17 @@ pub(super) fn fuzz(data: &[u8]) {
     }
 }
 
-/// Parsing rate limit records must not panic, and writing them again must return the same bytes.
-/// Rates are sent with reduced precision, and unused fields may be left out, so only the length of
-/// counters is compared.
+/// No datagram and no snapshot of the limiter may cause a panic.
 fn counters(bytes: &[u8]) {
-    match wire::decode(bytes) {
-        Ok(wire::Body::Records(records)) => assert!(wire::encode(&records).len() <= bytes.len()),
-        Ok(wire::Body::Gauges(records)) => assert_eq!(wire::encode_gauges(&records), bytes),
-        Ok(wire::Body::Queries(queries)) => assert_eq!(wire::encode_queries(&queries), bytes),
-        Ok(wire::Body::Replies(replies)) => assert_eq!(wire::encode_replies(&replies).len(), bytes.len()),
-        Err(_) => {}
-    }
+    let now = Timestamp::from_micros(1 << 50);
+    let peer = limits::Process { node: limits::Node::from_id(2), started_at: now };
+    let limiter = Limiter::new(limits::Settings { keys: 4, seed: 1 }, || ());
+    let mut pusher = Pusher::new(limiter.clone());
+    pusher.set_peers(limits::Peers { reachable: vec![peer], has_members: true, ..Default::default() }, now);
+
+    let _ = pusher.receive(peer, bytes, now);
+    let _ = limiter.restore_saved(bytes, now);
+    pusher.poll(now, drop);
 }
 
 struct Sent {

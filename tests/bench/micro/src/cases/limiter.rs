@@ -1,30 +1,44 @@
 //! The time per rate limit decision, and the memory for up to a million keys.
 
-use std::num::NonZeroU64;
+use std::time::Duration;
 
-use limits::{Limiter, Rule, Settings};
+use limits::{Limiter, Node, Peers, Process, Pusher, Request, Rule, Settings, Timestamp};
+use phalanx_tests::limits::{key, per_minute};
 
 use crate::harness::{Bench, print_bytes, print_time, resident_bytes, time_fastest};
 
-const NOW_US: u64 = 20_000 * 86_400_000_000;
+const START: Timestamp = Timestamp::from_micros(20_000 * 86_400_000_000);
 
 pub(super) fn run(bench: &Bench) {
-    let (capacity, rounds, decisions) = bench.size((1_000_000, 15, 2_000_000), (1_000, 1, 1_000));
-    let rule = Rule::new(1 << 29, 60_000).expect("the rule is valid");
-    for keys in bench.size([1, 100_000, 1_000_000], [1, 10, 100]) {
+    let capacity = bench.size(1_000_000, 1_000);
+    let rounds = bench.size(10, 1);
+    let decisions = bench.size(500_000, 1_000);
+    let rule = per_minute(Rule::LIMIT_MAX);
+
+    // A limiter that is dropped would leave its memory to the next one.
+    let mut pushers = Vec::new();
+    for keys in bench.size([1, 200_000, 1_000_000], [1, 10, 100]) {
         let before = resident_bytes();
-        let settings = Settings { keys: capacity, shared_keys: capacity / 100, peers: 2, seed: 1 };
-        let (limiter, _pusher) = Limiter::new(settings);
-        limiter.set_nodes(3, false);
-        for number in 0..keys {
-            limiter.acquire(digest(number), rule, 1, NOW_US, &mut false);
+        let limiter = Limiter::new(Settings { keys: capacity, seed: 1 }, || {});
+        let mut pusher = Pusher::new(limiter.clone());
+        pusher.set_peers(two_peers(), START);
+        pushers.push(pusher);
+
+        for client in 0..keys {
+            limiter.acquire(Request { key: key(client), rule, cost: 1 }, START);
         }
         print_bytes(&format!("{keys} keys: memory"), resident_bytes().saturating_sub(before));
+
         for threads in [1, 2] {
             let (time, ()) = time_fastest(rounds, || decide(&limiter, rule, keys, threads, decisions));
             print_time(&format!("{keys} keys: a decision, {threads} threads"), time / decisions);
         }
     }
+}
+
+fn two_peers() -> Peers {
+    let reachable = [2, 3].map(|id| Process { node: Node::from_id(id), started_at: START });
+    Peers { me: Node::from_id(1), reachable: reachable.to_vec(), has_members: true, is_isolated: false }
 }
 
 /// Makes `decisions` rate limit decisions on each thread.
@@ -37,14 +51,10 @@ fn decide(limiter: &Limiter, rule: Rule, keys: u64, threads: u64, decisions: u32
                     // Uses keys in random order, and updates the time every 100 decisions, like a
                     // worker.
                     number = number.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695);
-                    let now_us = NOW_US + decision / 100;
-                    limiter.acquire(digest((number >> 33) % keys), rule, 1, now_us, &mut false);
+                    let request = Request { key: key((number >> 33) % keys), rule, cost: 1 };
+                    limiter.acquire(request, START + Duration::from_micros(decision / 100));
                 }
             });
         }
     });
-}
-
-fn digest(number: u64) -> NonZeroU64 {
-    NonZeroU64::new((number + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15)).expect("the product is not 0")
 }

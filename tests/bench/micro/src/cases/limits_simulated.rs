@@ -1,75 +1,112 @@
-//! The accuracy of rate limits in simulated clusters, compared with one central limiter.
+//! The accuracy of limits in simulated clusters, compared with an exact sliding log.
 //!
-//! Prints a table for each cluster size. docs/inside/rate-limits.md has a summary. Arguments:
-//! `[--each] [NODES …]`. `--each` prints a row for every limit.
+//! Prints the tables of docs/inside/rate-limits.md. Arguments: `[NODES …]`, each at least 3.
 
+use limits::Rule;
 use phalanx_tests::limits::{
-    Deviation, Disruption, LIMITS, Net, Runs, Scenario, measure, measure_disruption,
+    Condition, Scenario, Setup, concurrency, flood_concurrency, measure_accuracy, measure_peak, per_minute,
+    per_second, quota,
 };
 
 use crate::harness::Bench;
 
-pub(super) fn run(bench: &Bench) {
-    let (seeds, limits) = bench.size((5_u64, LIMITS.to_vec()), (1, vec![LIMITS[2]]));
-    let (each, sizes) = (bench.has_option("--each"), bench.numbers());
-    for nodes in if sizes.is_empty() { bench.size(vec![3, 10, 50], vec![3]) } else { sizes } {
-        println!("\nN = {nodes}, {seeds} runs each\n");
-        println!(
-            "| scenario | over mean, % | worst cold, % | worst warm, % | under mean, % | worst, % | records a second and node |"
-        );
-        println!("|---|---|---|---|---|---|---|");
-        let mut all = Runs::default();
-        for scenario in Scenario::ALL {
-            let mut sum = Runs::default();
-            for &(name, limit, window_ms) in &limits {
-                let mut one = Runs::default();
-                (1..=seeds).for_each(|seed| {
-                    one.add(&measure(scenario, nodes, (limit, window_ms), &Net::default(), seed));
-                });
-                if each {
-                    row(&format!("{}, {name}", scenario.name()), &one);
-                }
-                sum.merge(&one);
-            }
-            if !each {
-                row(scenario.name(), &sum);
-            }
-            all.merge(&sum);
-        }
-        row("**all**", &all);
-        for disruption in Disruption::ALL {
-            let mut sums = [(); 3].map(|()| Runs::default());
-            for &(_, limit, window_ms) in &limits {
-                for seed in 1..=seeds {
-                    let deviation = measure_disruption(disruption, nodes, (limit, window_ms), seed);
-                    sums.iter_mut().zip(&deviation).for_each(|(sum, deviation)| sum.add(deviation));
-                }
-            }
-            for (part, sum) in ["until it is noticed", "from then on", "afterwards"].iter().zip(&sums) {
-                row(&format!("{}, {part}", disruption.name()), sum);
-            }
-        }
-    }
-    // All scenarios would take hours in a cluster of the maximum size.
-    let nodes = bench.size(256, 13);
-    let mut sum = Runs::default();
-    sum.add(&measure(Scenario::Uniform, nodes, (100, 1_000), &Net::default(), 1));
-    row(&format!("N = {nodes}: {}, 100/s", Scenario::Uniform.name()), &sum);
+/// The runs for each cell of a table.
+struct Runs {
+    sizes: Vec<usize>,
+    seeds: u64,
+    windows: u32,
 }
 
-fn row(name: &str, sum: &Runs) {
-    let worst = |figure: fn(&Deviation) -> u64| match sum.requests(figure) {
-        0 => format!("{:.1}", sum.percent(figure)),
-        requests => format!("{:.1}; {requests} of 10", sum.percent(figure)),
-    };
-    let records = sum.mean(|deviation| deviation.records);
-    println!(
-        "| {name} | {:.2} | {} | {} | {:.2} | {} | {} |",
-        sum.mean(|deviation| deviation.over_mean),
-        worst(|deviation| deviation.over_cold),
-        worst(|deviation| deviation.over_warm),
-        sum.mean(|deviation| deviation.under_mean),
-        worst(|deviation| deviation.under_worst),
-        if records == 0.0 { String::new() } else { format!("{records:.0}") },
-    );
+pub(super) fn run(bench: &Bench) {
+    let mut sizes = bench.numbers();
+    if sizes.is_empty() {
+        sizes = bench.size(vec![3, 10, 25], vec![3]);
+    }
+    let runs = Runs { sizes, seeds: bench.size(2, 1), windows: bench.size(10, 2) };
+
+    let rates = [
+        ("10/min", per_minute(10)),
+        ("100/min", per_minute(100)),
+        ("100/s", per_second(100)),
+        ("1,000/s", per_second(1_000)),
+    ];
+    print_accuracy(&runs, bench.size(&rates[..], &rates[..1]));
+
+    let kinds = [
+        ("100/s", per_second(100)),
+        ("100/min", per_minute(100)),
+        ("quota of 100", quota(100)),
+        ("10 at once", concurrency(10)),
+    ];
+    print_faults(&runs, bench.size(&kinds[..], &kinds[..1]));
+    print_concurrency(&runs, &bench.size(vec![1, 10, 50], vec![1]));
+}
+
+fn print_accuracy(runs: &Runs, limits: &[(&str, Rule)]) {
+    println!("\nMean error against the exact reference; worst window as a multiple of the limit");
+    for &nodes in &runs.sizes {
+        let names = limits.iter().map(|(name, _)| name.to_string());
+        print_header(&format!("{nodes} nodes"), names.collect());
+
+        for scenario in Scenario::OVERLOADS.into_iter().chain(Scenario::BURSTS) {
+            let cells = limits.iter().map(|(_, rule)| accuracy_cell(runs, scenario, *rule, nodes));
+            print_row(scenario.name(), cells.collect());
+        }
+    }
+}
+
+fn accuracy_cell(runs: &Runs, scenario: Scenario, rule: Rule, nodes: usize) -> String {
+    let mut error_sum = 0.0;
+    let mut peak = 0.0;
+    for seed in 1..=runs.seeds {
+        let accuracy = measure_accuracy(scenario, rule, runs.windows, Setup::new(nodes, seed));
+        error_sum += accuracy.error;
+        peak = accuracy.peak.max(peak);
+    }
+    format!("{:+.1} %; {peak:.2}", error_sum / runs.seeds as f64)
+}
+
+fn print_faults(runs: &Runs, limits: &[(&str, Rule)]) {
+    println!("\nHighest usage as a multiple of the limit, while each node gets twice the limit");
+    for &nodes in &runs.sizes {
+        let names = limits.iter().map(|(name, _)| name.to_string());
+        print_header(&format!("{nodes} nodes"), names.collect());
+
+        for condition in Condition::ALL {
+            let cells = limits.iter().map(|(_, rule)| fault_cell(runs, condition, *rule, nodes));
+            print_row(condition.name(), cells.collect());
+        }
+    }
+}
+
+fn fault_cell(runs: &Runs, condition: Condition, rule: Rule, nodes: usize) -> String {
+    // Flooding a concurrency limit takes most of the time.
+    let seeds = if rule.is_in_flight() { 1 } else { runs.seeds };
+    let peaks = (1..=seeds).map(|seed| measure_peak(condition, rule, nodes, seed));
+    format!("{:.2}", peaks.fold(0.0, f64::max))
+}
+
+fn print_concurrency(runs: &Runs, limits: &[u32]) {
+    println!("\nA flooded concurrency limit: mean use; peak at the beginning; later peak");
+    print_header("nodes", limits.iter().map(|limit| format!("limit {limit}")).collect());
+
+    for &nodes in &runs.sizes {
+        let mut cells = Vec::new();
+        for &limit in limits {
+            let used = flood_concurrency(Condition::Healthy, concurrency(limit), nodes, 1);
+            cells.push(format!("{:.2}; {:.2}; {:.2}", used.mean, used.peak, used.later_peak));
+        }
+        print_row(&nodes.to_string(), cells);
+    }
+}
+
+fn print_header(corner: &str, columns: Vec<String>) {
+    let rule = "---|".repeat(columns.len() + 1);
+    println!();
+    print_row(corner, columns);
+    println!("|{rule}");
+}
+
+fn print_row(name: &str, cells: Vec<String>) {
+    println!("| {name} | {} |", cells.join(" | "));
 }

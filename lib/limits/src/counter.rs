@@ -1,0 +1,374 @@
+//! The state of one key, and the decision whether a request fits into its limit.
+
+mod holds;
+mod pushes;
+
+use std::{sync::Arc, time::Duration};
+
+use base::random::{mix_bits, scaled};
+
+use self::pushes::PushState;
+pub(crate) use self::{holds::HoldSize, pushes::Priority};
+use crate::{
+    Key, Node, Process, Request, Rule, Scope, Span, Timestamp,
+    log::{Entry, EntryId, Kind, Log},
+    time::micros,
+};
+
+/// Requests share an entry while it has at most this fraction of their node's even part of the
+/// limit. They expire with the first one, which lets this fraction of a limit expire early at most.
+const ENTRY_COST_DIVISOR: u64 = 32;
+/// Requests of any cost share an entry within this fraction of the window, and so expire that much
+/// too early. That limits the entries of a key whose costs are refunded.
+const ENTRY_TIME_DIVISOR: u32 = 512;
+/// A key is flooded for this long after a refusal.
+const FLOODED_FOR: Duration = Duration::from_millis(20);
+/// A key is contended for this long after a refusal.
+const CONTENDED_FOR: Duration = Duration::from_secs(1);
+/// The jitter of a flooded key is at most this fraction of the window.
+const JITTER_DIVISOR: u32 = 50;
+/// The maximum time for which a thread is suspended after it has read the clock. An entry that is
+/// further in the future means that the clock was set back.
+const CLOCK_LAG_MAX: Duration = Duration::from_secs(10);
+
+/// Whether a request may pass.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Decision {
+    /// `None` if the request is refused.
+    pub admission: Option<Admission>,
+    /// For an admitted request, the time until the remainder grows. For a refused one, the time
+    /// until its cost fits, if no other request comes first. `None` unless the rule has a window.
+    pub refill_after: Option<Duration>,
+    /// True if the key has no name yet: see [`Limiter::set_name`](crate::Limiter::set_name).
+    pub needs_name: bool,
+}
+
+/// An admitted request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Admission {
+    /// How much of the limit is left, as far as this node knows.
+    pub remaining: u32,
+    /// The proof of the charge, with which its cost can be corrected.
+    pub receipt: Receipt,
+}
+
+/// The charge of an admitted request. Settle or refund it at most once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Receipt {
+    /// The request, with the cost that was charged.
+    pub request: Request,
+    pub(crate) at: Timestamp,
+    pub(crate) entry: EntryId,
+    resets: u32,
+}
+
+/// A readable name for a key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeyName {
+    /// The limit. All its keys share this.
+    pub limit: Arc<LimitName>,
+    /// The subject of the limit, such as `consumer acme`. Empty if all requests count together.
+    pub by: Box<str>,
+}
+
+/// The name of a limit in the config.
+#[derive(Debug, PartialEq, Eq)]
+pub struct LimitName {
+    /// The name of the policy.
+    pub policy: String,
+    /// The name of the limit, if the policy has several.
+    pub limit: Option<String>,
+}
+
+/// What a decision depends on, apart from the key's own state.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Context {
+    /// The time without the steps of the clock. All entries and timers use it.
+    pub(crate) now: Timestamp,
+    /// The time by the clock, which other nodes and calendar periods use.
+    pub(crate) clock: Timestamp,
+    /// The number of reachable nodes, including this one.
+    pub(crate) nodes: u32,
+    /// A random number that differs between nodes.
+    pub(crate) seed: u64,
+}
+
+/// The state of one key.
+#[derive(Debug)]
+pub(crate) struct Counter {
+    rule: Rule,
+    pub(crate) log: Log,
+    pub(crate) name: Option<KeyName>,
+    /// How often an admin has reset the key. Reports with another number are ignored.
+    pub(crate) resets: u32,
+    /// How much this node may hold without asking its peers: see [`holds`].
+    pub(crate) allowance: u32,
+    pub(crate) push: PushState,
+    /// Allocated once the key reaches its limit, which few keys do.
+    overload: Option<Box<Overload>>,
+}
+
+/// The state of a key that has reached its limit.
+#[derive(Debug, Default)]
+struct Overload {
+    /// The sum of the refused costs. Wraps around.
+    refused: u32,
+    /// When this node last had evidence that the key exceeds its limit.
+    refused_at: Option<Timestamp>,
+    /// The highest usage above the limit, and when this node began to measure it.
+    excess_max: u64,
+    excess_since: Timestamp,
+}
+
+impl Counter {
+    pub(crate) fn new(rule: Rule) -> Self {
+        Self {
+            rule,
+            log: Log::default(),
+            name: None,
+            resets: 0,
+            allowance: 0,
+            push: PushState::new(false),
+            overload: None,
+        }
+    }
+
+    pub(crate) fn rule(&self) -> Rule {
+        self.rule
+    }
+
+    /// Applies the current rule, and removes the entries that no longer count.
+    pub(crate) fn refresh(&mut self, key: Key, rule: Rule, context: Context) {
+        if rule != self.rule {
+            self.rule = rule;
+            self.allowance = 0;
+            if rule.scope() == Scope::Node {
+                self.log.retain(Entry::is_local);
+            }
+        }
+
+        let newest = self.log.entries().last();
+        if rule.window().is_some() && newest.is_some_and(|entry| entry.at > context.now + CLOCK_LAG_MAX) {
+            self.log.clamp(context.now);
+            self.push.include_all();
+        }
+        self.expire(context.now - self.jitter(key, context));
+    }
+
+    /// Removes the entries that are at least one window old.
+    pub(crate) fn expire(&mut self, now: Timestamp) {
+        let Some(window) = self.rule.window() else { return };
+        let mut expired = 0;
+        for entry in self.log.entries().iter().take_while(|entry| entry.at + window <= now) {
+            self.push.record_expiry(entry);
+            expired += 1;
+        }
+        self.log.remove_oldest(expired);
+    }
+
+    /// Returns how much longer entries count on this node.
+    ///
+    /// If a client floods several nodes, each would admit a request at the moment when an old one
+    /// expires. So each node waits for a random time, in which it can hear from a faster node.
+    fn jitter(&self, key: Key, context: Context) -> Duration {
+        let Some(window) = self.rule.window() else { return Duration::ZERO };
+        if !self.is_flooded(context.now) || self.nodes(context) == 1 {
+            return Duration::ZERO;
+        }
+
+        let window_number = context.now.as_micros() / micros(window);
+        let random = mix_bits(key.get() ^ context.seed ^ mix_bits(window_number));
+        let jitter_max = FLOODED_FOR.min(window / JITTER_DIVISOR);
+        Duration::from_micros(scaled(random, micros(jitter_max)))
+    }
+
+    /// Returns the number of nodes that count this key together.
+    fn nodes(&self, context: Context) -> u32 {
+        match self.rule.scope() {
+            Scope::Cluster => context.nodes,
+            Scope::Node => 1,
+        }
+    }
+
+    /// Returns how much of the limit the known requests leave.
+    pub(crate) fn remaining(&self) -> u32 {
+        let used = u32::try_from(self.log.used()).unwrap_or(u32::MAX);
+        self.rule.limit().saturating_sub(used)
+    }
+
+    /// True if the known requests leave room for this cost.
+    pub(crate) fn fits(&self, cost: u32) -> bool {
+        self.log.used() + u64::from(cost) <= self.rule.limit().into()
+    }
+
+    /// Decides by the known requests alone.
+    pub(crate) fn decide(&mut self, request: Request, kind: Kind, context: Context) -> Decision {
+        if self.fits(request.cost) {
+            return self.admit(request, kind, context);
+        }
+        self.record_overload(context.now);
+        self.refuse(request, context)
+    }
+
+    /// Counts a request, even if that exceeds the limit.
+    pub(crate) fn admit(&mut self, request: Request, kind: Kind, context: Context) -> Decision {
+        let entry = self.add(kind, request.cost, context.now, context);
+        self.allowance = self.allowance.saturating_sub(request.cost);
+
+        let receipt = Receipt { request, at: context.now, entry, resets: self.resets };
+        let remaining = self.remaining();
+        Decision {
+            admission: Some(Admission { remaining, receipt }),
+            refill_after: self.time_until_room_for(remaining + 1, context.now),
+            needs_name: self.name.is_none(),
+        }
+    }
+
+    pub(crate) fn refuse(&mut self, request: Request, context: Context) -> Decision {
+        let overload = self.overload.get_or_insert_default();
+        overload.refused = overload.refused.wrapping_add(request.cost);
+
+        let wait = self.time_until_room_for(request.cost, context.now);
+        // The jitter keeps entries for longer, until the flood pauses.
+        let wait_min = if self.nodes(context) > 1 { FLOODED_FOR } else { Duration::ZERO };
+        Decision {
+            admission: None,
+            refill_after: wait.map(|wait| wait.max(wait_min)),
+            needs_name: self.name.is_none(),
+        }
+    }
+
+    /// Returns the time until enough entries have expired, or `None` if the rule has no window.
+    fn time_until_room_for(&self, cost: u32, now: Timestamp) -> Option<Duration> {
+        let window = self.rule.window()?;
+        let mut used = self.log.used();
+        for entry in self.log.entries() {
+            used -= u64::from(entry.cost);
+            if used + u64::from(cost) <= self.rule.limit().into() {
+                // The clock of another thread may be ahead, but no wait is longer than the window.
+                return Some((entry.at + window).since(now).min(window));
+            }
+        }
+        Some(window)
+    }
+
+    /// Replaces the cost of an admitted request by its final cost.
+    pub(crate) fn settle(&mut self, receipt: Receipt, cost: u32, context: Context) {
+        let charged = receipt.request.cost;
+        let kept = cost.min(charged);
+        if receipt.resets == self.resets {
+            match receipt.entry.kind() {
+                Kind::Charge => self.subtract(receipt.entry, charged - kept),
+                Kind::Hold => self.release(receipt, kept, context),
+            }
+        }
+        if cost > charged {
+            self.add(Kind::Charge, cost - charged, context.now, context);
+        }
+    }
+
+    /// Adds a cost to this node's entries, and returns the entry that has it.
+    fn add(&mut self, kind: Kind, cost: u32, at: Timestamp, context: Context) -> EntryId {
+        let mut entry = self.entry_for(kind, cost, at, context);
+        entry.cost = entry.cost.saturating_add(cost);
+        self.merge_local(entry);
+        entry.id
+    }
+
+    /// Returns the entry for a request at the time `at`: the latest one before it, or a new one.
+    fn entry_for(&self, kind: Kind, cost: u32, at: Timestamp, context: Context) -> Entry {
+        let mut newest_first = self.log.entries().iter().rev();
+        let new = Entry { at, node: Node::LOCAL, id: EntryId::new(kind, at), cost: 0, refunds: 0 };
+        let is_same_kind = |entry: &&Entry| entry.is_local() && entry.id.kind() == kind;
+
+        let shared = match self.rule.window() {
+            Some(window) => {
+                let parts = ENTRY_COST_DIVISOR * u64::from(self.nodes(context));
+                let cost_max = u64::from(self.rule.limit()) / parts;
+                let latest = newest_first.filter(is_same_kind).find(|entry| entry.at <= at);
+                latest.filter(|entry| {
+                    u64::from(entry.cost) + u64::from(cost) <= cost_max
+                        || at.since(entry.at) <= window / ENTRY_TIME_DIVISOR
+                })
+            }
+            None if kind == Kind::Charge => {
+                let own = Entry::for_process(Process::LOCAL);
+                return self.log.get(own.node, own.id).unwrap_or(own);
+            }
+            None => newest_first.find(is_same_kind),
+        };
+        // The sum of the released costs must not overflow.
+        shared.filter(|entry| entry.refunds < Rule::LIMIT_MAX).copied().unwrap_or(new)
+    }
+
+    /// Takes a cost out of one of this node's entries, unless the entry has expired.
+    fn subtract(&mut self, id: EntryId, cost: u32) {
+        let Some(mut entry) = self.log.get(Node::LOCAL, id).filter(|_| cost > 0) else { return };
+        entry.cost = entry.cost.saturating_sub(cost);
+        entry.refunds = entry.refunds.saturating_add(if entry.is_hold() { cost } else { 1 });
+        self.merge_local(entry);
+    }
+
+    /// Stores a new version of one of this node's entries, and marks it for the next push.
+    pub(crate) fn merge_local(&mut self, entry: Entry) {
+        let before = self.log.used();
+        self.log.merge(entry);
+        self.push.record_change(entry.at, self.log.used().wrapping_sub(before).cast_signed());
+    }
+
+    /// Removes all counts.
+    pub(crate) fn clear(&mut self) {
+        self.log = Log::default();
+        self.push = PushState::new(false);
+        self.overload = None;
+    }
+
+    /// Returns by how much the usage above the limit has risen over its maximum in the last window.
+    pub(crate) fn take_new_excess(&mut self, now: Timestamp) -> u64 {
+        let excess = self.log.used().saturating_sub(self.rule.limit().into());
+        if excess == 0 {
+            return 0;
+        }
+
+        let overload = self.overload.get_or_insert_default();
+        if self.rule.window().is_some_and(|window| overload.excess_since + window <= now) {
+            overload.excess_max = 0;
+            overload.excess_since = now;
+        }
+        let new_excess = excess.saturating_sub(overload.excess_max);
+        overload.excess_max += new_excess;
+        new_excess
+    }
+
+    /// Notes that the key has asked for more than its limit.
+    pub(crate) fn record_overload(&mut self, now: Timestamp) {
+        self.overload.get_or_insert_default().refused_at = Some(now);
+    }
+
+    /// Returns the sum of the costs that this node has refused. Wraps around.
+    pub(crate) fn refused(&self) -> u32 {
+        self.overload.as_ref().map_or(0, |overload| overload.refused)
+    }
+
+    fn is_flooded(&self, now: Timestamp) -> bool {
+        self.was_overloaded_within(FLOODED_FOR, now)
+    }
+
+    pub(crate) fn is_contended(&self, now: Timestamp) -> bool {
+        self.was_overloaded_within(CONTENDED_FOR, now)
+    }
+
+    fn was_overloaded_within(&self, time: Duration, now: Timestamp) -> bool {
+        let refused_at = self.overload.as_ref().and_then(|overload| overload.refused_at);
+        refused_at.is_some_and(|at| at < now + CLOCK_LAG_MAX && now < at + time)
+    }
+
+    /// True if forgetting the key changes no decision, on this node or on a peer.
+    pub(crate) fn is_idle(&self, context: Context) -> bool {
+        let is_unused = match self.rule.span() {
+            Span::Period(period) => period.is_over(context.clock),
+            Span::Window { .. } | Span::InFlight(_) => self.log.used() == 0,
+        };
+        is_unused && self.push.queued.is_none()
+    }
+}

@@ -1,0 +1,115 @@
+//! When the peers must hear of this node's entries of a key.
+//!
+//! A node pushes rarely while much of a limit is left, and each request when little is left. It
+//! pushes a refund at once, because the peers would otherwise refuse too much.
+
+use super::{Context, Counter};
+use crate::{Scope, Timestamp, log::Entry};
+
+/// A node pushes once it has admitted this fraction of its even part of the remainder.
+const PUSH_DIVISOR: u64 = 8;
+/// With more nodes than this, each may keep one request of a key that is far below its limit.
+const FEW_NODES_MAX: u32 = 12;
+
+/// The queue in which a key waits for its push.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Priority {
+    /// New keys and repairs. There can be very many of them at once.
+    Bulk,
+    /// Keys that get further requests.
+    Urgent,
+}
+
+/// What has changed since the last push of a key.
+#[derive(Debug)]
+pub(crate) struct PushState {
+    /// This node's new costs, less its refunds.
+    growth: i32,
+    /// The time of this node's oldest entry that has changed.
+    changed_since: Timestamp,
+    /// True if this node had holds at the last push.
+    pub(super) peers_know_holds: bool,
+    /// True if all of them have ended since.
+    pub(super) have_holds_ended: bool,
+    pub(crate) queued: Option<Priority>,
+    /// False until the first push.
+    pub(crate) was_pushed: bool,
+}
+
+impl PushState {
+    /// Returns the state without any changes.
+    pub(super) fn new(was_pushed: bool) -> Self {
+        Self {
+            growth: 0,
+            changed_since: Timestamp::NEVER,
+            peers_know_holds: false,
+            have_holds_ended: false,
+            queued: None,
+            was_pushed,
+        }
+    }
+
+    /// Notes that this node's entry with the time `at` has grown or shrunk.
+    pub(super) fn record_change(&mut self, at: Timestamp, growth: i64) {
+        let sum = i64::from(self.growth) + growth;
+        self.growth = i32::try_from(sum).unwrap_or(if sum < 0 { i32::MIN } else { i32::MAX });
+        self.changed_since = self.changed_since.min(at);
+    }
+
+    /// Notes that an entry has expired. The peers no longer need to hear of it.
+    pub(super) fn record_expiry(&mut self, entry: &Entry) {
+        if self.growth > 0 && entry.is_local() && entry.at >= self.changed_since {
+            self.growth = self.growth.saturating_sub_unsigned(entry.cost).max(0);
+        }
+    }
+
+    /// Makes the next push contain all of this node's entries.
+    pub(crate) fn include_all(&mut self) {
+        self.changed_since = Timestamp::EPOCH;
+    }
+
+    /// True if any of this node's entries has changed.
+    pub(crate) fn has_changes(&self) -> bool {
+        self.changed_since != Timestamp::NEVER
+    }
+
+    /// True if the peers count more than this node has admitted.
+    pub(crate) fn has_refund(&self) -> bool {
+        // A peer would count both a settled hold, and the charge that it reads from the store.
+        self.growth < 0 || self.have_holds_ended
+    }
+
+    /// Returns by how much this node's cost exceeds the cost that it has pushed.
+    pub(crate) fn unpushed_cost(&self) -> u32 {
+        u32::try_from(self.growth).unwrap_or(0)
+    }
+}
+
+impl Counter {
+    /// True if the peers must hear of this node's entries now.
+    pub(crate) fn is_push_due(&self, context: Context) -> bool {
+        if self.rule.scope() == Scope::Node {
+            return false;
+        }
+        if self.push.has_refund() {
+            return true;
+        }
+
+        let unpushed = u64::from(self.push.unpushed_cost());
+        let nodes = u64::from(context.nodes);
+        let remaining = u64::from(self.remaining());
+        let is_far_below = remaining >= (u64::from(self.rule.limit()) * 3 / 4).max(2 * nodes);
+        let unpushed_min = if is_far_below && context.nodes > FEW_NODES_MAX { 2 } else { 1 };
+        unpushed >= unpushed_min && unpushed * PUSH_DIVISOR * nodes >= remaining
+    }
+
+    /// Returns this node's entries that the peers lack, and marks them as pushed.
+    pub(crate) fn take_unpushed(&mut self) -> Vec<Entry> {
+        let newest_first = self.log.entries().iter().rev();
+        let changed = newest_first.take_while(|entry| entry.at >= self.push.changed_since);
+        let entries = changed.filter(|entry| entry.is_local()).copied().collect();
+        self.push = PushState::new(true);
+        self.push.peers_know_holds = self.has_local_holds();
+        entries
+    }
+}

@@ -1,0 +1,97 @@
+//! Reads the [store](crate::store), and finds the counts that it lacks.
+
+use base::random::{mix_bits, scaled};
+
+use super::Limiter;
+use crate::{
+    Key, Process, ProcessCount, Rule, StoredUsage, Timestamp, UnstoredUsage, UsageStore,
+    counter::Counter,
+    table::{self, Shard},
+};
+
+impl Limiter {
+    /// Replaces the store by a newer version, in which the keys in `changed` differ. A higher
+    /// number of resets clears the counts of a key.
+    pub fn set_store(&self, store: impl UsageStore + 'static, changed: impl IntoIterator<Item = Key>) {
+        let previous = self.store.write().replace(Box::new(store));
+        drop(previous);
+
+        for key in changed {
+            let mut locked = self.table.lock(key);
+            let shard = &mut *locked;
+            let Some(counter) = shard.counters.get_mut(&key) else { continue };
+            let room_before = table::room(counter);
+            self.stored(key).unwrap_or_default().apply_to(counter);
+            shard.used_room += table::room(counter).saturating_sub(room_before);
+        }
+    }
+
+    /// Returns the counts of quotas that the store lacks, for about `keys_max` keys. Returns only
+    /// the counts of this process, and of those for which `is_silent` is true. The other processes
+    /// report their own. The work grows only with the keys that were used since they were stored.
+    pub fn unstored_usage(
+        &self,
+        keys_max: usize,
+        is_silent: impl Fn(Process) -> bool,
+        now: Timestamp,
+    ) -> Vec<UnstoredUsage> {
+        // Each call starts at another shard, so that every key gets its turn.
+        let shards = self.table.shards();
+        let first = scaled(mix_bits(now.as_micros()), shards.len() as u64);
+        let (before, after) = shards.split_at(usize::try_from(first).unwrap_or_default());
+
+        let mut found = Vec::new();
+        for shard in after.iter().chain(before) {
+            if found.len() >= keys_max {
+                break;
+            }
+            let Shard { counters, unstored, .. } = &mut *shard.lock();
+            unstored.retain(|key| {
+                let counter = counters.get(key);
+                let Some(mut one) = counter.and_then(|counter| self.find_unstored(*key, counter, now)) else {
+                    return false;
+                };
+                one.usage.counts.retain(|count| count.process == Process::LOCAL || is_silent(count.process));
+                if !one.usage.counts.is_empty() && (one.name.is_some() || self.stored(*key).is_some()) {
+                    found.push(one);
+                }
+                true
+            });
+        }
+        found
+    }
+
+    /// Returns the counts of all processes that the store lacks, or `None` if it needs none.
+    fn find_unstored(&self, key: Key, counter: &Counter, now: Timestamp) -> Option<UnstoredUsage> {
+        let period = counter.rule().period()?;
+        let stored = self.stored(key);
+        let is_full = self.store.read().as_ref().is_some_and(|store| store.is_full());
+        if stored.is_none() && (is_full || period.is_over(now)) {
+            return None;
+        }
+
+        let stored = stored.unwrap_or_default();
+        let mut counts = Vec::new();
+        for entry in counter.log.entries().iter().filter(|entry| !entry.is_hold() && stored.lacks(entry)) {
+            counts.push(ProcessCount { process: entry.process(), used: entry.cost, refunds: entry.refunds });
+        }
+        if counts.is_empty() {
+            return None;
+        }
+        let usage = StoredUsage { resets: counter.resets, counts };
+        Some(UnstoredUsage { key, rule: counter.rule(), name: counter.name.clone(), usage })
+    }
+
+    /// Creates the counter of a key that enters the table.
+    pub(super) fn load(&self, key: Key, rule: Rule) -> Counter {
+        let mut counter = Counter::new(rule);
+        if let Some(stored) = self.stored(key) {
+            stored.apply_to(&mut counter);
+        }
+        counter
+    }
+
+    fn stored(&self, key: Key) -> Option<StoredUsage> {
+        self.store.read().as_ref()?.get(key)
+    }
+}

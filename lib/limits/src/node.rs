@@ -1,0 +1,38 @@
+//! The nodes that count requests, and their processes.
+
+use crate::Timestamp;
+
+/// A node, identified by the lower 32 bits of its id. Each entry of a log has one, so it is short.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Node(u32);
+
+impl Node {
+    /// The node of this limiter, which counts requests before it knows its id. No node has the id
+    /// 0.
+    pub const LOCAL: Self = Self(0);
+
+    /// Returns the node with this id.
+    #[expect(clippy::cast_possible_truncation, reason = "the members differ in the lower bits")]
+    pub const fn from_id(id: u64) -> Self {
+        Self(id as u32)
+    }
+
+    /// Returns the lower 32 bits of the id.
+    pub fn id(self) -> u64 {
+        self.0.into()
+    }
+}
+
+/// One run of a node, from its start to its end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Process {
+    /// The node.
+    pub node: Node,
+    /// When the process started. A later process of the node has a later time.
+    pub started_at: Timestamp,
+}
+
+impl Process {
+    /// The process of this limiter.
+    pub const LOCAL: Self = Self { node: Node::LOCAL, started_at: Timestamp::EPOCH };
+}

@@ -1,0 +1,269 @@
+//! Exchanges counts with the other nodes: pushes the keys that are due, and merges the pushes of
+//! the peers.
+
+mod exchange;
+mod repair;
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+pub use self::exchange::EXCHANGE_TIMEOUT;
+use self::{
+    exchange::Exchanges,
+    repair::{Gaps, History},
+};
+use crate::{
+    Key, Limiter, Malformed, Node, Process, Timestamp,
+    counter::{Context, Priority},
+    wire::{ENTRIES_MAX, Message, Push, RECORDS_BYTES_MAX, Record},
+};
+
+/// The average time between two rounds of pushes, for each peer. So a node sends about as many
+/// datagrams in a cluster of any size.
+const ROUND_INTERVAL_PER_PEER: Duration = Duration::from_micros(500);
+/// After a pause, this many rounds may follow each other at once.
+const ROUND_BURST: u32 = 32;
+/// A round takes one more interval for each multiple of this size. That is about 5 MB per second.
+const BYTES_PER_INTERVAL: u64 = 2 * RECORDS_BYTES_MAX;
+/// A round ends once it has this many bytes.
+const ROUND_BYTES: u64 = 8 * RECORDS_BYTES_MAX;
+
+/// The other nodes, as the failure detector sees them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Peers {
+    /// This node. If two nodes need the rest of a limit at once, the lower one gets it.
+    pub me: Node,
+    /// The processes whose datagrams arrive.
+    pub reachable: Vec<Process>,
+    /// True if the cluster has other members, reachable or not.
+    pub has_members: bool,
+    /// True if this node reaches no majority of the voters.
+    pub is_isolated: bool,
+}
+
+impl Default for Peers {
+    fn default() -> Self {
+        Self { me: Node::LOCAL, reachable: Vec::new(), has_members: false, is_isolated: false }
+    }
+}
+
+impl Peers {
+    fn is_reachable(&self, node: Node) -> bool {
+        self.reachable.iter().any(|process| process.node == node)
+    }
+}
+
+/// A datagram to send.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Datagram {
+    /// The receiver. `None` for all other members.
+    pub to: Option<Node>,
+    /// The content, of at most 1,176 bytes.
+    pub body: Vec<u8>,
+    /// The number of keys that it reports, for metrics.
+    pub records: usize,
+}
+
+impl Datagram {
+    fn new(to: Option<Node>, message: &Message) -> Self {
+        Self { to, body: message.encode(), records: message.records().len() }
+    }
+}
+
+/// Statistics about the rate limits and quotas that nodes have reported to each other.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Totals {
+    /// The costs that all nodes have admitted.
+    pub admitted: u64,
+    /// The part of them that exceeded a limit.
+    pub excess: u64,
+    /// The records that this node has received.
+    pub received: u64,
+}
+
+/// Exchanges the counts of a [`Limiter`] with the peers. Each limiter has at most one.
+pub struct Pusher {
+    limiter: Arc<Limiter>,
+    peers: Peers,
+    history: History,
+    gaps: BTreeMap<Node, Gaps>,
+    exchanges: Exchanges,
+    /// The datagrams that the next poll returns.
+    outbox: Vec<Datagram>,
+    /// When the next round would be due without any burst (generic cell rate algorithm, ITU-T
+    /// I.371).
+    next_round_at: Timestamp,
+    totals: Totals,
+}
+
+impl Pusher {
+    /// Creates the pusher of a limiter, without peers.
+    pub fn new(limiter: Arc<Limiter>) -> Self {
+        Self {
+            exchanges: Exchanges::new(limiter.seed),
+            limiter,
+            peers: Peers::default(),
+            history: History::default(),
+            gaps: BTreeMap::new(),
+            outbox: Vec::new(),
+            next_round_at: Timestamp::EPOCH,
+            totals: Totals::default(),
+        }
+    }
+
+    /// Returns the statistics since the start.
+    pub fn totals(&self) -> Totals {
+        self.totals
+    }
+
+    /// Sets the peers. The holds of a process that is no longer reachable end. Poll afterwards.
+    pub fn set_peers(&mut self, peers: Peers, now: Timestamp) {
+        let nodes = u32::try_from(peers.reachable.len() + 1).unwrap_or(u32::MAX);
+        self.limiter.nodes.store(nodes, Relaxed);
+        self.limiter.has_peers.store(peers.has_members, Relaxed);
+        self.limiter.is_isolated.store(peers.is_isolated, Relaxed);
+
+        let before = std::mem::replace(&mut self.peers, peers);
+        if before.reachable == self.peers.reachable {
+            return;
+        }
+        let gone = before.reachable.iter().filter(|process| !self.peers.reachable.contains(process));
+        let gone: Vec<Node> = gone.map(|process| process.node).collect();
+        for shard in self.limiter.table.shards() {
+            for counter in shard.lock().counters.values_mut() {
+                // A node that was unreachable has not left room for this allowance.
+                counter.allowance = 0;
+                if !gone.is_empty() {
+                    counter.forget_holds(|hold| gone.contains(&hold.node));
+                }
+            }
+        }
+        self.history.announce_position(self.limiter.context(now).now);
+    }
+
+    /// Handles a datagram from a peer. Poll afterwards.
+    ///
+    /// # Errors
+    /// [`Malformed`] if it can't be decoded. Nothing changes then.
+    pub fn receive(&mut self, from: Process, body: &[u8], now: Timestamp) -> Result<(), Malformed> {
+        let Some(message) = Message::decode(body)? else { return Ok(()) };
+        let context = self.limiter.context(now);
+        match message {
+            Message::Push(push) => {
+                self.gaps_of(from).record_push(push.number, context.now);
+                // If the clock of the sender is ahead, only `resent_after_us` shows the delay.
+                let sent_at = push.sent_at.min(now - Duration::from_micros(push.resent_after_us));
+                for record in &push.records {
+                    self.merge(from, record, sent_at, context);
+                }
+            }
+            Message::Position(position) => self.gaps_of(from).record_position(position, context.now),
+            Message::Resend(numbers) => self.resend(from.node, &numbers, context.now),
+            Message::Query(query) => self.reply(from.node, query, context),
+            Message::Reply(reply) => self.receive_reply(from, &reply, context),
+        }
+        Ok(())
+    }
+
+    /// Decides about waiting requests, and sends the datagrams that are due. Returns the time until
+    /// the next poll, or `None` if there is nothing to wait for.
+    pub fn poll(&mut self, now: Timestamp, send: impl FnMut(Datagram)) -> Option<Duration> {
+        let context = self.limiter.context(now);
+        let due_times = [self.advance_exchanges(context), self.push(context), self.repair(context.now)];
+        self.outbox.drain(..).for_each(send);
+        due_times.into_iter().flatten().min().map(|at| at.since(context.now))
+    }
+
+    fn merge(&mut self, from: Process, record: &Record, sent_at: Timestamp, context: Context) {
+        self.totals.received += 1;
+        let merged = self.limiter.merge(from, record, sent_at, context);
+        if !record.rule.is_in_flight() {
+            self.totals.admitted += merged.growth;
+            self.totals.excess += merged.excess;
+        }
+    }
+
+    /// Sends a round of pushes, if keys wait and the send rate allows it. Returns when the next
+    /// round is due.
+    fn push(&mut self, context: Context) -> Option<Timestamp> {
+        let interval = ROUND_INTERVAL_PER_PEER * (context.nodes - 1).max(1);
+        let burst = interval * ROUND_BURST;
+        // Only a clock that was set back can put the next round much further away.
+        self.next_round_at = self.next_round_at.clamp(context.now, context.now + 2 * burst);
+
+        if self.next_round_at - burst <= context.now {
+            let bytes = self.push_round(context);
+            let intervals = u32::try_from(bytes.div_ceil(BYTES_PER_INTERVAL)).unwrap_or(u32::MAX);
+            self.next_round_at = self.next_round_at + interval * intervals;
+        }
+        self.limiter.queues.lock().has_pushes().then(|| self.next_round_at - burst)
+    }
+
+    /// Pushes the keys at the front of the queues. Returns the size of their records.
+    fn push_round(&mut self, context: Context) -> u64 {
+        let mut round_bytes = 0;
+        let mut batch = Vec::new();
+        let mut batch_bytes = 0;
+        while round_bytes < ROUND_BYTES
+            && let Some(key) = self.next_queued_key()
+        {
+            for record in self.take_records(key, context) {
+                let bytes = record.bytes();
+                if batch_bytes + bytes > RECORDS_BYTES_MAX {
+                    self.send_push(std::mem::take(&mut batch), context);
+                    batch_bytes = 0;
+                }
+                batch.push(record);
+                batch_bytes += bytes;
+                round_bytes += bytes;
+            }
+        }
+        if !batch.is_empty() {
+            self.send_push(batch, context);
+        }
+        round_bytes
+    }
+
+    fn next_queued_key(&self) -> Option<Key> {
+        let mut queues = self.limiter.queues.lock();
+        queues.urgent.pop_front().or_else(|| queues.bulk.pop_front())
+    }
+
+    /// Returns the records with this node's unpushed entries of a key.
+    fn take_records(&mut self, key: Key, context: Context) -> Vec<Record> {
+        let mut shard = self.limiter.table.lock(key);
+        // The key may be evicted, or already pushed from the other queue.
+        let counter = shard.counters.get_mut(&key).filter(|counter| counter.push.queued.is_some());
+        let Some(counter) = counter else { return Vec::new() };
+
+        if !counter.rule().is_in_flight() {
+            self.totals.admitted += u64::from(counter.push.unpushed_cost());
+        }
+        let unpushed = counter.take_unpushed();
+        let parts = unpushed.chunks(ENTRIES_MAX);
+        parts.map(|entries| Record::new(key, counter, entries, context)).collect()
+    }
+
+    fn send_push(&mut self, records: Vec<Record>, context: Context) {
+        let number = self.history.position().next;
+        let push = Push { number, sent_at: context.clock, resent_after_us: 0, records };
+        let datagram = Datagram::new(None, &Message::Push(push));
+        self.history.record(datagram.body.clone(), context.now);
+        self.outbox.push(datagram);
+    }
+
+    /// Queues all keys that the peers have heard of, with all of this node's entries.
+    fn push_all_again(&self) {
+        for shard in self.limiter.table.shards() {
+            for (key, counter) in &mut shard.lock().counters {
+                if counter.push.was_pushed {
+                    counter.push.include_all();
+                    self.limiter.queue_push(*key, counter, Priority::Bulk);
+                }
+            }
+        }
+    }
+}

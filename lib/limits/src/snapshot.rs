@@ -1,0 +1,94 @@
+//! Snapshots: the charges of one node under all long windows, for a process that starts
+//! (docs/adr/0097).
+//!
+//! A snapshot is the [`HEADER`], its time, and any number of records. Entries keep their ids, so a
+//! request counts once, however many snapshots contain it.
+
+use crate::{
+    Limiter, Malformed, Node, Process, Timestamp,
+    counter::{Context, Counter},
+    log::Entry,
+    wire::{self, ENTRIES_MAX, Record, legacy},
+};
+
+/// The start of a snapshot. Version 0.2.0 refuses it, because it reads a record with the key 0.
+const HEADER: [u8; 16] = [0; 16];
+
+impl Limiter {
+    /// Returns a snapshot of a node's charges, of at most `bytes_max`. If not all keys fit, those
+    /// that have used half of their limit come first. This reads the whole table.
+    pub fn snapshot(&self, node: Node, bytes_max: usize, now: Timestamp) -> Vec<u8> {
+        let context = self.context(now);
+        let mut bytes = HEADER.to_vec();
+        wire::append(&now, &mut bytes);
+
+        for wants_much_used in [true, false] {
+            for shard in self.table.shards() {
+                for (key, counter) in &mut shard.lock().counters {
+                    counter.expire(context.now);
+                    let is_much_used = counter.remaining() <= counter.rule().limit() / 2;
+                    if is_much_used != wants_much_used {
+                        continue;
+                    }
+                    for entries in lasting_entries(counter, node).chunks(ENTRIES_MAX) {
+                        let length = bytes.len();
+                        wire::append(&Record::new(*key, counter, entries, context), &mut bytes);
+                        if bytes.len() > bytes_max {
+                            bytes.truncate(length);
+                            return bytes;
+                        }
+                    }
+                }
+            }
+        }
+        bytes
+    }
+
+    /// Merges a snapshot of a node. Use [`Node::LOCAL`] for the former processes of this node.
+    ///
+    /// # Errors
+    /// [`Malformed`] if the snapshot is damaged. The records before the damage are merged.
+    pub fn restore(&self, node: Node, snapshot: &[u8], now: Timestamp) -> Result<(), Malformed> {
+        let context = self.context(now);
+        let mut rest = snapshot.strip_prefix(&HEADER).ok_or(Malformed)?;
+        let taken_at = wire::take(&mut rest)?;
+        while !rest.is_empty() {
+            self.restore_record(node, &wire::take(&mut rest)?, taken_at, context);
+        }
+        Ok(())
+    }
+
+    /// Merges the snapshot that this node's former process took at its end, which may be from
+    /// version 0.2.0. Other snapshots of that version can contain reservations whose refund never
+    /// arrives.
+    ///
+    /// # Errors
+    /// As for [`Self::restore`].
+    pub fn restore_saved(&self, snapshot: &[u8], now: Timestamp) -> Result<(), Malformed> {
+        if snapshot.starts_with(&HEADER) {
+            return self.restore(Node::LOCAL, snapshot, now);
+        }
+        let records = snapshot.strip_prefix(&legacy::HEADER).ok_or(Malformed)?;
+        for record in legacy::decode(records, now)? {
+            self.restore_record(Node::LOCAL, &record, now, self.context(now));
+        }
+        Ok(())
+    }
+
+    fn restore_record(&self, node: Node, record: &Record, taken_at: Timestamp, context: Context) {
+        if record.rule.has_long_window() {
+            // The entries of a window belong to a node, and not to one of its processes.
+            let from = Process { node, started_at: Timestamp::EPOCH };
+            self.merge(from, record, taken_at, context);
+        }
+    }
+}
+
+/// Returns the entries of a node that matter after a restart.
+fn lasting_entries(counter: &Counter, node: Node) -> Vec<Entry> {
+    if !counter.rule().has_long_window() {
+        return Vec::new();
+    }
+    let entries = counter.log.entries().iter();
+    entries.filter(|entry| entry.node == node && !entry.is_hold()).copied().collect()
+}

@@ -1,0 +1,95 @@
+//! The usage of quotas and the resets that a cluster has stored (docs/adr/0015).
+//!
+//! The limiter reads the stored usage of a key when the key enters the table. So an evicted key
+//! loses none of it, and stored keys without requests take no room.
+
+use crate::{Key, KeyName, Process, Rule, Timestamp, counter::Counter, log::Entry};
+
+/// One version of the stored usage. Requests read it, so it must not block.
+pub trait UsageStore: Send + Sync {
+    /// Returns what is stored about a key.
+    fn get(&self, key: Key) -> Option<StoredUsage>;
+
+    /// True if the store accepts no further keys.
+    fn is_full(&self) -> bool;
+}
+
+/// What is stored about a key.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct StoredUsage {
+    /// How often an admin has reset the key.
+    pub resets: u32,
+    /// The usage of a quota since the last reset. A process that started at the Unix epoch has the
+    /// sum of all processes of its node that are older than the listed ones.
+    pub counts: Vec<ProcessCount>,
+}
+
+/// The usage of a quota by one process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ProcessCount {
+    /// The process, or [`Process::LOCAL`].
+    pub process: Process,
+    /// The sum of the final costs.
+    pub used: u32,
+    /// The number of refunds. Of two counts, the one with more refunds is the later one. With
+    /// equally many, the larger one is.
+    pub refunds: u32,
+}
+
+/// The counts of a quota that the store lacks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UnstoredUsage {
+    /// The key.
+    pub key: Key,
+    /// The limit and its period.
+    pub rule: Rule,
+    /// `None` only if the store has the key already.
+    pub name: Option<KeyName>,
+    /// The number of resets, and the new counts.
+    pub usage: StoredUsage,
+}
+
+impl ProcessCount {
+    fn to_entry(self) -> Entry {
+        Entry { cost: self.used, refunds: self.refunds, ..Entry::for_process(self.process) }
+    }
+}
+
+impl StoredUsage {
+    /// True if the count of this process is part of the sum of its node's old processes.
+    fn is_summed(&self, process: Process) -> bool {
+        let mut has_sum = false;
+        for count in self.counts.iter().filter(|count| count.process.node == process.node) {
+            if count.process.started_at == Timestamp::EPOCH {
+                has_sum = true;
+            } else if count.process.started_at <= process.started_at {
+                return false;
+            }
+        }
+        has_sum && process.started_at != Timestamp::EPOCH
+    }
+
+    /// True if an entry has usage that is not stored.
+    pub(crate) fn lacks(&self, entry: &Entry) -> bool {
+        match self.counts.iter().find(|count| count.process == entry.process()) {
+            Some(stored) => entry.is_newer_than(&stored.to_entry()),
+            // Requests that were refunded at once must not fill the store.
+            None => entry.cost > 0 && !self.is_summed(entry.process()),
+        }
+    }
+
+    /// Applies the resets and the counts to the counter of the key.
+    pub(crate) fn apply_to(&self, counter: &mut Counter) {
+        if self.resets > counter.resets {
+            counter.clear();
+        }
+        counter.resets = self.resets;
+
+        if counter.rule().period().is_some() {
+            counter.log.retain(|entry| entry.is_hold() || !self.is_summed(entry.process()));
+            for count in &self.counts {
+                counter.log.merge(count.to_entry());
+            }
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Reads the snapshots of version 0.2.0, which counted requests in windows of the clock.
+//!
+//! The count of the current window becomes one entry at the start of that window. No request was
+//! earlier, so none counts for too long.
+
+use std::ops::RangeInclusive;
+
+use super::{Malformed, Record, SentEntry};
+use crate::{
+    Key, PolicyId, Rule, Scope, Span, Timestamp,
+    log::{EntryId, Kind},
+    time::micros,
+};
+
+/// The first bytes of its datagrams. This version ignores them.
+pub(super) const FORMATS: RangeInclusive<u8> = 1..=5;
+/// The start of a snapshot.
+pub(crate) const HEADER: [u8; 8] = [0; 8];
+
+/// A record has 14 big-endian words.
+const RECORD_BYTES: usize = 56;
+const WINDOW_NUMBER_WORD: usize = 2;
+const COUNT_WORD: usize = 3;
+const LIMIT_WORD: usize = 6;
+const WINDOW_MS_WORD: usize = 7;
+const RESETS_WORD: usize = 8;
+/// The bit above the limit, which told two kinds of [`Scope::Cluster`] apart.
+const REACHABLE_BIT: u32 = 1 << 31;
+/// The bit above the length of the window, which means [`Scope::Node`].
+const NODE_SCOPE_BIT: u32 = 1 << 27;
+
+/// Decodes the records after the [`HEADER`], with their ages at the time `now`.
+pub(crate) fn decode(bytes: &[u8], now: Timestamp) -> Result<impl Iterator<Item = Record>, Malformed> {
+    let (records, rest) = bytes.as_chunks::<RECORD_BYTES>();
+    if !rest.is_empty() {
+        return Err(Malformed);
+    }
+    Ok(records.iter().filter_map(move |record| decode_record(record, now)))
+}
+
+fn decode_record(bytes: &[u8; RECORD_BYTES], now: Timestamp) -> Option<Record> {
+    let (words, _) = bytes.as_chunks::<4>();
+    let word = |index: usize| u32::from_be_bytes(words[index]);
+    let key = Key::new(u64::from(word(0)) << 32 | u64::from(word(1)))?;
+
+    let scope = if word(WINDOW_MS_WORD) & NODE_SCOPE_BIT == 0 { Scope::Cluster } else { Scope::Node };
+    let length_ms = word(WINDOW_MS_WORD) & !NODE_SCOPE_BIT;
+    let limit = word(LIMIT_WORD) & !REACHABLE_BIT;
+    let rule = Rule::new(limit, Span::Window { length_ms, scope }, PolicyId::default())?;
+
+    let started_at = Timestamp::EPOCH + rule.window()?.saturating_mul(word(WINDOW_NUMBER_WORD));
+    let entry = SentEntry {
+        id: EntryId::new(Kind::Charge, started_at),
+        age_us: micros(now.since(started_at)),
+        cost: word(COUNT_WORD),
+        refunds: 0,
+    };
+    Some(Record { key, rule, resets: word(RESETS_WORD), entries: vec![entry] })
+}

@@ -1,0 +1,113 @@
+//! Admits requests whose cost is known when they arrive, or from a header of the response.
+
+use std::sync::Arc;
+
+use limits::{Decision, Request};
+use policy::{Declaration, Exchange, Policy, Refusal, ResponseHook, Verdict};
+
+use super::{RateLimit, charges::Charges, fields::LimitHeader, refill_after, spec::Cost};
+use crate::{
+    decision_time,
+    partition::Partition,
+    reservation::{Reserving, hold},
+};
+
+/// A rate limit or quota that does not read the body of the response.
+#[derive(Debug, Clone)]
+pub(super) struct ChargingLimit {
+    pub(super) policy: Arc<RateLimit>,
+}
+
+/// A request on its way through the limits of a policy.
+struct Progress {
+    partition: Partition,
+    cost: u32,
+    /// Has a receipt for each limit that has admitted the request.
+    charges: Charges,
+    limit_header: LimitHeader,
+}
+
+impl Policy for ChargingLimit {
+    fn declare(&self) -> Declaration {
+        self.policy.declare()
+    }
+
+    fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+        let policy = &*self.policy;
+        policy.on_partition.check(exchange)?;
+        if let Some(wait) = exchange.load_body(policy.body)? {
+            return Ok(wait);
+        }
+
+        let (partition, cost) = policy.measure(exchange)?;
+        let charges = Charges::new(policy.cost.response_header());
+        self.charge(Progress { partition, cost, charges, limit_header: policy.limit_header() }, exchange)
+    }
+}
+
+impl ChargingLimit {
+    /// Charges the limits that have not decided yet, one after the other.
+    fn charge(&self, mut progress: Progress, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+        let policy = &*self.policy;
+        let limiter = exchange.rates.limiter();
+        let now = decision_time(exchange);
+
+        while let Some(limit) = policy.limits.get(progress.charges.len()) {
+            let request = limit.request(&progress.partition, progress.cost, now);
+            // The response can lower such a cost, so other nodes must not take it for final.
+            let is_provisional = request.rule.period().is_some() || matches!(policy.cost, Cost::Response(_));
+            if !is_provisional {
+                progress = self.record(progress, request, limiter.acquire(request, now), exchange)?;
+                continue;
+            }
+
+            progress.charges.settle_on_drop(limiter);
+            match hold(limiter, request, now) {
+                Reserving::Decided(reserved) => {
+                    progress = self.record(progress, request, reserved.into_decision(), exchange)?;
+                }
+                Reserving::Waiting(future) => {
+                    let this = self.clone();
+                    return Ok(Verdict::wait(async move {
+                        let reserved = future.await;
+                        move |exchange: &mut Exchange<'_>| {
+                            let progress =
+                                this.record(progress, request, reserved.into_decision(), exchange)?;
+                            this.charge(progress, exchange)
+                        }
+                    }));
+                }
+            }
+        }
+
+        policy.admit(&progress.partition, progress.limit_header, exchange);
+        exchange.hooks.on_response(progress.charges);
+        Ok(Verdict::Pass)
+    }
+
+    /// Records the decision of the next limit. A refusal refunds the earlier limits.
+    fn record(
+        &self,
+        mut progress: Progress,
+        request: Request,
+        decision: Decision,
+        exchange: &mut Exchange<'_>,
+    ) -> Result<Progress, Refusal> {
+        let at = progress.charges.len();
+        let limit = &self.policy.limits[at];
+        self.policy.name_key(limit, request.key, &decision, exchange);
+        let refill_after = refill_after(request, &decision, decision_time(exchange));
+
+        let Some(admission) = decision.admission else {
+            progress.charges.refund(exchange.rates);
+            // With `shadow`, the request passes, and the hook must still hide the header.
+            if matches!(self.policy.cost, Cost::Response(_)) {
+                exchange.hooks.on_response(progress.charges);
+            }
+            return Err(self.policy.refusal(&progress.partition, at, refill_after, ""));
+        };
+        progress.charges.add(admission.receipt);
+        progress.limit_header.admitted(limit, admission.remaining, refill_after);
+        Ok(progress)
+    }
+}

@@ -1,0 +1,132 @@
+//! Costs that a request holds until it ends: the permit of a concurrency limit, or an estimated
+//! cost.
+
+use std::{pin::Pin, sync::Arc, time::Duration};
+
+use limits::{Decision, EXCHANGE_TIMEOUT, Limiter, Receipt, Request, Timestamp, Waiter};
+use policy::Guard;
+use tokio::sync::oneshot;
+
+/// After this time, a request decides alone, because no task exchanges counts at the moment.
+const WAIT_MAX: Duration = EXCHANGE_TIMEOUT.saturating_mul(4);
+
+/// The result of [`hold`] or [`reserve`].
+pub(crate) enum Reserving {
+    /// This node has decided alone.
+    Decided(Reserved),
+    /// This node asks the other nodes first. Dropping the future costs nothing.
+    Waiting(Pin<Box<dyn Future<Output = Reserved>>>),
+}
+
+/// The decision about a reservation.
+#[derive(Debug)]
+pub(crate) struct Reserved {
+    pub(crate) decision: Decision,
+    /// The reservation, if the request may pass.
+    pub(crate) reservation: Option<Reservation>,
+}
+
+impl Reserved {
+    fn new(limiter: &Arc<Limiter>, decision: Decision) -> Self {
+        let receipt = decision.admission.map(|admission| admission.receipt);
+        let reservation = receipt.is_some().then(|| Reservation { limiter: limiter.clone(), receipt });
+        Self { decision, reservation }
+    }
+
+    /// Returns the decision. The caller must then settle or refund its receipt.
+    pub(crate) fn into_decision(mut self) -> Decision {
+        if let Some(reservation) = &mut self.reservation {
+            reservation.receipt = None;
+        }
+        self.decision
+    }
+}
+
+/// A cost that is held. Dropping it refunds the cost.
+#[derive(Debug)]
+pub(crate) struct Reservation {
+    limiter: Arc<Limiter>,
+    /// `None` once it is settled or refunded.
+    receipt: Option<Receipt>,
+}
+
+impl Reservation {
+    /// Replaces the estimate by the final cost, even if that exceeds the limit.
+    pub(crate) fn settle(mut self, cost: u32, now: Timestamp) {
+        if let Some(receipt) = self.receipt.take() {
+            self.limiter.settle(receipt, cost, now);
+        }
+    }
+
+    fn refund(&mut self) {
+        if let Some(receipt) = self.receipt.take() {
+            self.limiter.refund(receipt);
+        }
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.refund();
+    }
+}
+
+impl Guard for Reservation {
+    fn response_ends(&mut self) {
+        self.refund();
+    }
+}
+
+/// Passes the decision to an exchange that has waited for it.
+struct WaitingExchange {
+    limiter: Arc<Limiter>,
+    sender: oneshot::Sender<Reserved>,
+}
+
+impl Waiter for WaitingExchange {
+    fn decide(self: Box<Self>, decision: Decision) {
+        // If the exchange has just ended, the reservation is dropped.
+        let _ = self.sender.send(Reserved::new(&self.limiter, decision));
+    }
+
+    fn is_cancelled(&self) -> bool {
+        self.sender.is_closed()
+    }
+}
+
+/// Holds a permit or a provisional cost: see [`Limiter::hold`].
+pub(crate) fn hold(limiter: &Arc<Limiter>, request: Request, now: Timestamp) -> Reserving {
+    begin(limiter, request, |waiter| limiter.hold(request, now, waiter))
+}
+
+/// Reserves a cost that can be a large part of the limit: see [`Limiter::reserve`].
+pub(crate) fn reserve(limiter: &Arc<Limiter>, request: Request, now: Timestamp) -> Reserving {
+    begin(limiter, request, |waiter| limiter.reserve(request, now, waiter))
+}
+
+/// `ask` passes the request to the limiter, with the function that creates its waiter.
+fn begin(
+    limiter: &Arc<Limiter>,
+    request: Request,
+    ask: impl FnOnce(&mut dyn FnMut() -> Box<dyn Waiter>) -> Option<Decision>,
+) -> Reserving {
+    let mut receiver = None;
+    let mut waiter = || -> Box<dyn Waiter> {
+        let (sender, decided) = oneshot::channel();
+        receiver = Some(decided);
+        Box::new(WaitingExchange { limiter: limiter.clone(), sender })
+    };
+    if let Some(decision) = ask(&mut waiter) {
+        return Reserving::Decided(Reserved::new(limiter, decision));
+    }
+
+    let limiter = limiter.clone();
+    Reserving::Waiting(Box::pin(async move {
+        if let Some(receiver) = receiver
+            && let Ok(Ok(reserved)) = tokio::time::timeout(WAIT_MAX, receiver).await
+        {
+            return reserved;
+        }
+        Reserved::new(&limiter, limiter.hold_alone(request, Timestamp::now()))
+    }))
+}
