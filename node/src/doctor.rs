@@ -15,6 +15,7 @@ mod disk;
 mod files;
 mod floating_ips;
 mod held;
+mod limit_keys;
 mod members;
 mod names;
 mod outages;
@@ -92,7 +93,7 @@ impl CheckContext<'_> {
 }
 
 /// All checks of a single node.
-const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 22] = [
+const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 23] = [
     members::check,
     members::check_voters,
     members::check_crash,
@@ -108,6 +109,7 @@ const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 22] = [
     registries::check,
     refusals::check_routes,
     refusals::check_connections,
+    limit_keys::check,
     canaries::check,
     sinks::check,
     certificates::check,

@@ -23,7 +23,7 @@ const NO_QUORUM_AFTER: Duration = Duration::from_secs(5);
 /// Datagrams are blocked if none has arrived for longer. Tests shorten the time in debug builds.
 static BLOCKED_AFTER: LazyLock<Duration> = LazyLock::new(|| {
     let shortened = std::env::var("PHALANX_TEST_SILENCE_S").ok().filter(|_| cfg!(debug_assertions));
-    Duration::from_secs(shortened.and_then(|seconds| seconds.parse().ok()).unwrap_or(60))
+    Duration::from_secs(shortened.and_then(|seconds| seconds.parse().ok()).unwrap_or(15))
 });
 
 pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
@@ -129,7 +129,8 @@ fn describe_clients_without_quorum(config: &Config) -> String {
     }
 }
 
-/// Returns the effect of blocked datagrams on clients. Policies for authentication need only a quorum.
+/// Returns the effect of blocked datagrams on clients. Policies for authentication need only a
+/// quorum.
 fn describe_clients_without_datagrams(config: &Config) -> String {
     let inexact = "limits are counted less exactly, and may allow more requests than they should";
     match name_denying_policies(config, |policy| LIMIT_TYPES.contains(&policy.kind.as_str())) {
@@ -142,8 +143,8 @@ fn describe_clients_without_datagrams(config: &Config) -> String {
     }
 }
 
-/// Names the affected policies that refuse all requests on an isolated node. Returns `None` if there are
-/// none.
+/// Names the affected policies that refuse all requests on an isolated node. Returns `None` if
+/// there are none.
 fn name_denying_policies(config: &Config, is_affected: impl Fn(&Policy) -> bool) -> Option<String> {
     let mut names = Vec::new();
     for (name, entry) in config.policies.iter() {
@@ -230,7 +231,7 @@ mod tests {
     fn config_with(policies: &[(&str, Value)]) -> Config {
         let mut config = Config::default();
         for (name, spec) in policies {
-            let name = Name::new(*name).unwrap();
+            let name = Name::new(name).unwrap();
             let put = Op::Put { kind: Kind::Policy, name, doc: document::canonical(spec) };
             config.apply(&Change { base: config.revision, ops: [put].into() });
         }

@@ -1,7 +1,7 @@
 //! Rate limits that the nodes of a cluster share, also during partitions and after restarts and
 //! config changes.
 
-use phalanx_tests::{Cluster, http, links::Protocol, until};
+use phalanx_tests::{Cluster, gwnode, http, links::Protocol, until};
 use serde_json::{Value, json};
 
 /// The limit is per day, so that no window ends during a test.
@@ -71,8 +71,8 @@ fn wait_until_connected(cluster: &Cluster) {
     }
 }
 
-/// Waits until all nodes know of this many admitted requests. After a partition, the counters arrive
-/// shortly after the first contact.
+/// Waits until all nodes know of this many admitted requests. After a partition, the counters
+/// arrive shortly after the first contact.
 fn wait_for_count(cluster: &Cluster, admitted: u32) {
     for index in 0..cluster.nodes.len() {
         until("the node knows all admitted requests", || {
@@ -256,4 +256,36 @@ fn an_isolated_node_rejects_requests_with_on_partition_deny() {
     cluster.nodes[2].resume();
     wait_until_connected(&cluster);
     assert_eq!(admits(&cluster, 0, 1) + admits(&cluster, 1, 1) + admits(&cluster, 2, 1), 3);
+}
+
+#[test]
+fn invented_keys_refuse_nobody_and_harm_no_other_policy() {
+    let small_table = [("PHALANX_RATE_LIMIT_KEYS".to_owned(), "1000".to_owned())];
+    let cluster = Cluster::form_of(gwnode(), small_table.into(), 3);
+    let limit =
+        json!({"type": "rate-limit", "by": {"header": "x-user"}, "limit": {"requests": 5, "per": "1d"}});
+    let document = json!({
+        "version": 1,
+        "policies": {"visitors": limit, "logins": limit},
+        "routes": {
+            "all": {"policies": ["logins"], "respond": {"status": 200}},
+            "visit": {"match": [{"path": {"exact": "/visit"}}], "policies": ["visitors"], "respond": {"status": 200}},
+        },
+    });
+    cluster.admin(0).must("POST", "/v1/apply?wait=all", &json!({"document": document.to_string()}));
+    wait_until_connected(&cluster);
+    assert_eq!(admits(&cluster, 0, 1), 1);
+
+    for visitor in 0..1_500 {
+        let proxy = cluster.nodes[visitor % 3].proxy;
+        let answer = http::get(proxy, "/visit", &[("x-user", &visitor.to_string())]);
+        assert_eq!(answer.expect("the node responds").status, 200);
+    }
+    until("the doctor names the policy with too many keys", || {
+        let report = cluster.admin(1).must("GET", "/v1/problems", &Value::Null);
+        let found =
+            report["problems"].as_array()?.iter().find(|found| found["problem"] == "LimitKeysFull")?;
+        found["what"].as_str()?.ends_with("policy visitors").then_some(())
+    });
+    assert_eq!(admits(&cluster, 1, 10), 4);
 }

@@ -1,0 +1,79 @@
+//! Checks whether limits are counted less exactly, because there are too many keys.
+
+use std::time::Duration;
+
+use limits::{Evictions, PolicyId, Timestamp};
+use model::{
+    Config,
+    api::{FoundProblem, ProblemKind},
+    usage::KEYS_MAX,
+};
+
+use super::CheckContext;
+
+/// An eviction is reported for this long.
+const REPORTED_FOR: Duration = Duration::from_mins(10);
+
+pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
+    let evictions = visit.member.limits.limiter.evictions();
+    let config = visit.node.config.borrow().clone();
+    let keys = visit.node.settings.rate_limit_keys;
+    let mut problems = Vec::from_iter(describe_evictions(evictions, &config, keys, Timestamp::now()));
+
+    if visit.member.consensus.usage().borrow().is_full() {
+        problems.push(FoundProblem::new(
+            ProblemKind::LimitKeysFull,
+            "quotas",
+            format!("the cluster stores the usage of {KEYS_MAX} keys of quotas, and has no room for more"),
+            "a further key starts its quota again when the nodes restart",
+            "gwctl usage. Count quotas by something that clients can't invent, such as the consumer",
+        ));
+    }
+    problems
+}
+
+/// Returns a problem if keys were evicted lately. `keys` is the setting `rate_limit_keys`.
+fn describe_evictions(
+    evictions: Evictions,
+    config: &Config,
+    keys: usize,
+    now: Timestamp,
+) -> Option<FoundProblem> {
+    if evictions.keys == 0 || now.since(evictions.last_at) > REPORTED_FOR {
+        return None;
+    }
+
+    let policy = config.policies.keys().find(|name| PolicyId::from_name(name.as_str()) == evictions.policy);
+    let owner =
+        policy.map_or_else(|| "the policy with the most keys".to_owned(), |name| format!("policy {name}"));
+    Some(FoundProblem::new(
+        ProblemKind::LimitKeysFull,
+        "rate_limit_keys",
+        format!(
+            "limits need more than rate_limit_keys ({keys}), so the node forgets the least used keys of {owner}"
+        ),
+        "are not refused, but some may get more than their limit",
+        "raise the setting rate_limit_keys. If clients invent keys, count them by a larger network, or by consumer",
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use model::{Change, Kind, Name, Op};
+
+    use super::*;
+
+    #[test]
+    fn an_eviction_names_its_policy_until_it_is_old() {
+        let doc = br#"{"type":"rate-limit"}"#.as_slice().into();
+        let put = Op::Put { kind: Kind::Policy, name: Name::new("visitors").unwrap(), doc };
+        let mut config = Config::default();
+        config.apply(&Change { base: config.revision, ops: vec![put] });
+
+        let last_at = Timestamp::EPOCH + Duration::from_hours(1);
+        let evictions = Evictions { keys: 80, last_at, policy: PolicyId::from_name("visitors") };
+        let problem = describe_evictions(evictions, &config, 1_000, last_at).unwrap();
+        assert!(problem.what.ends_with("keys of policy visitors"), "{}", problem.what);
+        assert_eq!(describe_evictions(evictions, &config, 1_000, last_at + 2 * REPORTED_FOR), None);
+    }
+}
