@@ -137,7 +137,8 @@ impl Pusher {
                 // A node that was unreachable has not left room for this allowance.
                 counter.allowance = 0;
                 if !gone.is_empty() {
-                    counter.forget_holds(|hold| gone.contains(&hold.node));
+                    // A released hold stays, so that a repeated older push can't bring it back.
+                    counter.forget_holds(|hold| hold.cost > 0 && gone.contains(&hold.node));
                 }
             }
         }

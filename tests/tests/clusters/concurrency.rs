@@ -56,7 +56,11 @@ fn three_nodes_share_a_limit_of_concurrent_requests() {
     for index in 0..3 {
         until("the node knows that the limit is reached", || (status(&cluster, index) == 429).then_some(()));
     }
-    let charged = || limits(1).expect("the node responds").json()["items"][0]["admitted"].clone();
+    let charged = || {
+        let report = limits(1).expect("the node responds").json();
+        let nodes = report["items"][0]["nodes"].as_array().expect("the rate limit has counts");
+        nodes.iter().find(|node| node["node_id"] == report["node_id"]).cloned()
+    };
     let charged_before = charged();
     let answer = http::get(cluster.nodes[1].proxy, "/", &[]).expect("the node responds");
     assert_eq!((answer.status, answer.header("retry-after")), (429, Some("1")));

@@ -156,24 +156,29 @@ fn each_side_of_a_partition_admits_the_whole_limit() {
 }
 
 #[test]
-fn nodes_without_gossip_each_admit_the_whole_limit() {
+fn nodes_without_gossip_each_admit_the_rest_of_the_limit() {
     let cluster = Cluster::form_linked(3);
     apply_limit(&cluster, LIMIT, &json!({}));
     wait_until_connected(&cluster);
     for (from, to) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
         cluster.links().cut_protocol(Protocol::Udp, from, to);
     }
+    let mut admitted = Vec::new();
     for index in 0..3 {
         until("the node notices that it is isolated", || {
             (connected_nodes(&cluster, index) == (1, true)).then_some(())
         });
-        assert_eq!(use_up_limit(&cluster, &[index]), LIMIT);
+        admitted.push(use_up_limit(&cluster, &[index]));
     }
+    // In its first seconds, a node also asks the others for their counts over TCP.
+    assert!(admitted[0] == LIMIT && admitted.iter().all(|count| *count <= LIMIT), "{admitted:?}");
+    let total: u32 = admitted.iter().sum();
+
     // Raft still works, so the config can be changed.
-    apply_limit(&cluster, 4 * LIMIT, &json!({}));
+    apply_limit(&cluster, total + LIMIT, &json!({}));
     cluster.heal();
     wait_until_connected(&cluster);
-    wait_for_count(&cluster, 3 * LIMIT);
+    wait_for_count(&cluster, total);
     let more = use_up_limit(&cluster, &[0, 1, 2]);
     assert!(about(LIMIT).contains(&more), "{more}");
 }

@@ -185,6 +185,19 @@ fn small_holds_far_below_a_quota_cause_no_datagrams() {
 }
 
 #[test]
+fn a_late_push_does_not_bring_back_a_permit_that_was_released_before_a_partition() {
+    let mut cluster = Cluster::new(2);
+    let decision = cluster.begin_reserve(1, concurrency(1)).try_recv().unwrap();
+    let late = cluster.poll();
+    cluster.refund(1, decision.admission.unwrap().receipt);
+    cluster.sync();
+
+    cluster.isolate(1);
+    cluster.deliver(&late[0]);
+    assert_eq!(cluster.used(0, KEY), 0);
+}
+
+#[test]
 fn a_lost_query_is_sent_again() {
     let mut cluster = Cluster::new(2);
     cluster.reserve(1, concurrency(1)).unwrap();
