@@ -185,11 +185,11 @@ fn small_holds_far_below_a_quota_cause_no_datagrams() {
 }
 
 #[test]
-fn a_late_push_does_not_bring_back_a_permit_that_was_released_before_a_partition() {
+fn a_late_push_does_not_bring_back_a_hold_that_was_released_before_a_partition() {
     let mut cluster = Cluster::new(2);
-    let decision = cluster.begin_reserve(1, concurrency(1)).try_recv().unwrap();
+    let decision = cluster.nodes[1].limiter.hold(quota(1), START, || unreachable!("the quota has room"));
     let late = cluster.poll();
-    cluster.refund(1, decision.admission.unwrap().receipt);
+    cluster.refund(1, decision.unwrap().admission.unwrap().receipt);
     cluster.sync();
 
     cluster.isolate(1);
