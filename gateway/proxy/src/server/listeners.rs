@@ -9,7 +9,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 use crate::settings::Settings;
 
 /// The listen backlog of each worker's socket.
-const BACKLOG: i32 = 4096;
+pub(super) const BACKLOG: i32 = 4096;
 
 /// What a listener accepts.
 #[derive(Debug, Clone)]

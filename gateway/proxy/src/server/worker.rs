@@ -40,7 +40,7 @@ use crate::{
     server::{
         connection,
         handover::LocalConnections,
-        listeners::{ListenerKind, Listeners},
+        listeners::{BACKLOG, ListenerKind, Listeners},
         tcp,
     },
 };
@@ -301,9 +301,10 @@ impl Worker {
         let mut ending = std::pin::pin!(phase.wait_for(|phase| phase.is_ending()));
         loop {
             let accepted = tokio::select! {
+                // The shutdown comes first, because a busy listener is always ready.
                 biased;
-                accepted = listener.accept() => accepted,
                 _ = &mut ending => break,
+                accepted = listener.accept() => accepted,
             };
             match accepted {
                 Ok((stream, peer)) => self.admit(stream, peer, &info),
@@ -316,9 +317,11 @@ impl Worker {
             }
         }
         // Accept connections that are still in the kernel's queue, because closing the listener
-        // would reset them. tokio may not have noticed them yet.
+        // would reset them. tokio may not have noticed them yet. Clients can refill the queue, so
+        // take no more than it holds.
         let Ok(listener) = listener.into_std() else { return };
-        while let Ok((stream, peer)) = listener.accept() {
+        for _ in 0..=BACKLOG {
+            let Ok((stream, peer)) = listener.accept() else { break };
             if stream.set_nonblocking(true).is_ok()
                 && let Ok(stream) = TcpStream::from_std(stream)
             {

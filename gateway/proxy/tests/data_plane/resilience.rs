@@ -286,6 +286,23 @@ async fn draining_completes_requests_and_closes_idle_connections() {
 }
 
 #[tokio::test]
+async fn draining_closes_the_listener_during_a_flood_of_connections() {
+    let gateway = start_with_target(unused_address());
+    let address = gateway.inner.address();
+    let flood = move || {
+        while let Ok(mut stream) = std::net::TcpStream::connect(address) {
+            // A request costs the worker more than the client, so the listener's queue stays full.
+            let _ = std::io::Write::write_all(&mut stream, GET.as_bytes());
+        }
+    };
+    let clients: Vec<_> = (0..4).map(|_| std::thread::spawn(flood)).collect();
+    wait_until(|| gateway.metric("phalanx_connections_total") > Some(500.0)).await;
+
+    gateway.inner.drain(Duration::ZERO).await;
+    wait_until(|| clients.iter().all(std::thread::JoinHandle::is_finished)).await;
+}
+
+#[tokio::test]
 async fn after_the_grace_period_tunnels_and_hanging_requests_are_cut_off() {
     let gateway = start_with_target(echo_target().await);
     let mut client = gateway.client().await;

@@ -11,7 +11,7 @@ use model::{Change, Kind, Name, Op};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpListener, TcpStream},
+    net::TcpListener,
 };
 
 #[tokio::test]
@@ -177,12 +177,7 @@ async fn a_drain_waits_for_connections_and_cuts_off_the_remaining_ones() {
     exact(&mut ending, "hi").await;
     exact(&mut staying, "hi").await;
     let draining = tokio::spawn(gateway.inner.drain(Duration::from_secs(2)));
-    with_timeout(async {
-        while TcpStream::connect(address).await.is_ok() {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await;
+    wait_until(|| std::net::TcpStream::connect(address).is_err()).await;
     for stream in [&mut ending, &mut staying] {
         stream.write_all(b"on").await.unwrap();
         exact(stream, "on").await;
