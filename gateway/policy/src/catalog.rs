@@ -6,6 +6,7 @@ pub(crate) mod compiler;
 pub(crate) mod grouped;
 pub(crate) mod policy_type;
 mod removed;
+pub(crate) mod review;
 pub(crate) mod route;
 pub(crate) mod spec;
 pub(crate) mod start_context;
@@ -26,7 +27,8 @@ use schemars::{Schema, SchemaGenerator};
 
 use self::spec::parse_spec;
 use crate::{
-    BuildContext, BuildResult, Explain, PolicyRoute, PolicyType, Shadow, Stage, StartContext, StateMap,
+    BuildContext, BuildResult, Explain, PolicyRoute, PolicyType, Review, Shadow, Stage, StartContext,
+    StateMap,
     admin::Endpoint,
     cluster::{Cluster, ControlPlane},
 };
@@ -64,6 +66,7 @@ pub struct Registration {
     /// Parses the config, and calls [`PolicyType::routes`]. An invalid config has no routes.
     pub routes: fn(&Name, &model::Policy, &Config) -> Vec<PolicyRoute>,
     build: fn(&model::Policy, &ObjectSchema, BuildContext<'_>) -> BuildResult,
+    review: fn(&model::Policy, &mut Review),
     /// See [`PolicyType::check_object`].
     pub check_object: fn(Kind, &Name, &Config, &mut Violations),
     /// See [`PolicyType::start`].
@@ -123,6 +126,11 @@ impl Catalog {
                     .map_or_else(|_| Vec::new(), |spec| T::routes(name, &spec, config))
             },
             build: spec::build::<T>,
+            review: |policy, review| {
+                if let Ok(spec) = spec::parse::<T>("", policy) {
+                    T::review(&spec, review);
+                }
+            },
             check_object: T::check_object,
             start: T::start,
             connect: T::connect,

@@ -117,6 +117,7 @@ pub use self::{
         build_context::{BuildContext, Purpose},
         compiled::CompiledPolicy,
         policy_type::{BuildResult, Explain, OneOrList, PolicySpec, PolicyType, Shadow, Stage, parse_part},
+        review::Review,
         route::PolicyRoute,
         spec::parse_spec,
         start_context::{InstalledPolicies, StartContext},

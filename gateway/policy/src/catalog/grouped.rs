@@ -120,13 +120,7 @@ pub fn build_override(
     if !rejected.is_empty() {
         return Err(rejected);
     }
-    let mut policy = policy.clone();
-    for (one, other) in EXCLUSIVE_FIELDS {
-        if fields.contains_key(one) && !fields.contains_key(other) {
-            policy.body.remove(other);
-        }
-    }
-    policy.body.extend(fields.clone());
+    let policy = with_overrides(policy, fields);
     Compiler { group: Some(group), ..compiler }.build(name, &policy).map_err(|violations| {
         let at = format!("policies.{name}");
         let moved = violations.into_iter().map(|violation| match violation.path.strip_prefix(&at) {
@@ -135,4 +129,16 @@ pub fn build_override(
         });
         moved.collect()
     })
+}
+
+/// Returns the config of a policy for a group that overrides these fields.
+pub(super) fn with_overrides(policy: &model::Policy, fields: &Map<String, Value>) -> model::Policy {
+    let mut policy = policy.clone();
+    for (one, other) in EXCLUSIVE_FIELDS {
+        if fields.contains_key(one) && !fields.contains_key(other) {
+            policy.body.remove(other);
+        }
+    }
+    policy.body.extend(fields.clone());
+    policy
 }

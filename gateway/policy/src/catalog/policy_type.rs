@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, de::DeserializeOwned};
 use serde_json::{Map, Value};
 
 use crate::{
-    BuildContext, Policy, PolicyRoute, StartContext, StateMap,
+    BuildContext, Policy, PolicyRoute, Review, StartContext, StateMap,
     admin::Endpoint,
     cluster::{Cluster, ControlPlane},
 };
@@ -66,6 +66,11 @@ pub trait PolicyType: 'static {
     /// All errors in the config, each with the path of its field, such as `allow[0]`. An empty path
     /// stands for the whole policy.
     fn build(spec: Self::Spec, context: BuildContext<'_>) -> BuildResult;
+
+    /// Refuses, or warns about, fields that would not do what they say. This runs only for the
+    /// policies and overrides that a change puts, so a new rule here never stops a stored config
+    /// from being served. `spec` may have errors that [`build`](Self::build) reports.
+    fn review(_spec: &Self::Spec, _review: &mut Review) {}
 
     /// Returns the objects that a policy references. They must exist, and can't be deleted while
     /// referenced. If a referenced secret, policy, schema or rule set changes, the policy is

@@ -99,6 +99,7 @@ pub fn check_applied(catalog: &Catalog, config: &Config, after: &Config, change:
         }
     }
     policies.into_iter().for_each(|name| check_policy(catalog, after, name, &mut violations));
+    violations.extend(catalog.review(after, &change.ops).refusals);
     if has_changed_sinks {
         // Headers of sinks can contain secrets.
         Sinks::default().install(after, catalog.log_fields(), &mut violations);

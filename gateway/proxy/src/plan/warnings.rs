@@ -29,6 +29,7 @@ impl Plan {
     pub fn warnings(&self, after: &Config, ops: &[Op]) -> Vec<String> {
         let changed: BTreeSet<(Kind, &Name)> = ops.iter().map(Op::target).collect();
         let mut warnings = BTreeSet::from_iter(shared_keys::warnings(&self.catalog, after, &changed));
+        warnings.extend(self.catalog.review(after, ops).warnings.iter().map(ToString::to_string));
         let affected = Affected::new(PolicyKinds { catalog: &self.catalog, config: after }, ops, Some(self));
         warnings.extend(combinations::closed_routes(&affected, &changed).into_iter().take(ROUTES_MAX));
         warnings.extend(idle_caches::warnings(&affected).into_iter().take(ROUTES_MAX));

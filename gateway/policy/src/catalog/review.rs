@@ -1,0 +1,78 @@
+//! Finds fields of policies that compile, but don't do what they say.
+
+use model::{Config, Group, Kind, Name, Op, Violation};
+
+use crate::{Catalog, catalog::grouped::with_overrides};
+
+/// The result of [`PolicyType::review`](crate::PolicyType::review).
+#[derive(Debug, Default)]
+pub struct Review {
+    /// The errors, for which the change is refused.
+    pub refusals: Vec<Violation>,
+    /// The warnings, which `check`, `plan` and `apply` show.
+    pub warnings: Vec<Violation>,
+}
+
+impl Review {
+    /// Refuses the field at `path`, such as `allow[0]`. An empty path stands for the whole policy.
+    pub fn refuse(&mut self, path: impl Into<String>, message: impl Into<String>) {
+        self.refusals.push(Violation { path: path.into(), message: message.into() });
+    }
+
+    /// Warns about the field at `path`.
+    pub fn warn(&mut self, path: impl Into<String>, message: impl Into<String>) {
+        self.warnings.push(Violation { path: path.into(), message: message.into() });
+    }
+
+    /// Adds the review of the object at `parent`.
+    fn append(&mut self, parent: &str, other: Self) {
+        let with_parent = |Violation { path, message }: Violation| {
+            let dot = if path.is_empty() { "" } else { "." };
+            Violation { path: format!("{parent}{dot}{path}"), message }
+        };
+        self.refusals.extend(other.refusals.into_iter().map(with_parent));
+        self.warnings.extend(other.warnings.into_iter().map(with_parent));
+    }
+}
+
+impl Catalog {
+    /// Reviews the policies and the overrides of groups that `ops` put. `after` is the config with
+    /// `ops` applied.
+    pub fn review(&self, after: &Config, ops: &[Op]) -> Review {
+        let mut review = Review::default();
+        for (kind, name) in ops.iter().map(Op::target) {
+            if kind == Kind::Policy
+                && let Some(policy) = after.policies.get(name)
+            {
+                review.append(&format!("policies.{name}"), self.review_policy(&policy.spec));
+            }
+            if kind == Kind::Group
+                && let Some(group) = after.groups.get(name)
+            {
+                self.review_overrides(after, name, &group.spec, &mut review);
+            }
+        }
+        review
+    }
+
+    fn review_policy(&self, policy: &model::Policy) -> Review {
+        let mut review = Review::default();
+        if let Some(policy_type) = self.get(&policy.kind) {
+            (policy_type.review)(policy, &mut review);
+        }
+        review
+    }
+
+    fn review_overrides(&self, config: &Config, name: &Name, group: &Group, review: &mut Review) {
+        for (policy, fields) in &group.policies {
+            let Some(entry) = config.policies.get(policy) else { continue };
+            let base = self.review_policy(&entry.spec);
+            let mut variant = self.review_policy(&with_overrides(&entry.spec, fields));
+
+            // An error in a stored policy must not block a change of the group.
+            variant.refusals.retain(|refusal| !base.refusals.contains(refusal));
+            variant.warnings.retain(|warning| !base.warnings.contains(warning));
+            review.append(&format!("groups.{name}.policies.{policy}"), variant);
+        }
+    }
+}
