@@ -3,6 +3,7 @@
 mod canary;
 mod changes;
 mod redirect;
+mod regex_prefix;
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -27,6 +28,7 @@ pub use changes::{
     ResponseHeaderChanges,
 };
 pub use redirect::Redirect;
+pub use regex_prefix::{class_contains, regex_prefix};
 
 pub(crate) const HOSTS_MAX: usize = 64;
 pub(crate) const MATCHES_MAX: usize = 64;
@@ -42,8 +44,8 @@ const BODY_BYTES_MAX: usize = 24 << 10;
 /// API (HTTPRoute, v1). These criteria are compared in this order:
 ///
 /// 1. the host: an exact name, then the longest wildcard
-/// 2. the kind of path: exact, template, prefix, regular expression
-/// 3. the length of the path
+/// 2. the kind of path: exact, template, then prefix or regular expression
+/// 3. the length of the prefix, or of the literal beginning of the expression, which wins a tie
 /// 4. whether the match has a scheme, listener or port
 /// 5. whether the match has a method
 /// 6. the number of headers, then the number of query parameters

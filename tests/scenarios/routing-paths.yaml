@@ -1,4 +1,4 @@
-about: Among matching paths, an exact one wins, then a template, then the longest prefix, then a regex.
+about: Among matching paths, an exact one wins, then a template, then the longest prefix.
 config:
   version: 1
   routes:
@@ -36,7 +36,7 @@ steps:
     expect: {status: 404, problem: no_route}
   - send: GET /shop/itemsets
     expect: {body: short prefix}
-  # The prefix wins over the regex, which also matches.
+  # The prefix wins over the regex, whose literal beginning is shorter.
   - send: GET /shop/7
     expect: {body: short prefix}
   - send: GET /other/7

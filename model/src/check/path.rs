@@ -1,11 +1,11 @@
 //! Validates paths, and detects path regexes that can never match.
 
-use regex_syntax::hir::{Class, Hir, HirKind};
+use regex_syntax::hir::{Hir, HirKind};
 
 use super::{Violations, text};
 use crate::{
     Route,
-    route::{Match, PathMatch, PathRewrite},
+    route::{Match, PathMatch, PathRewrite, class_contains},
     template,
 };
 
@@ -141,15 +141,7 @@ impl PathMatches {
                 is_part_of_path(&literal.0, is_raw).then_some(Self { is_optional: false, is_absolute })
             }
             HirKind::Class(class) => {
-                let has = |byte: u8| match class {
-                    Class::Unicode(class) => {
-                        let char = char::from(byte);
-                        class.iter().any(|range| (range.start()..=range.end()).contains(&char))
-                    }
-                    Class::Bytes(class) => {
-                        class.iter().any(|range| (range.start()..=range.end()).contains(&byte))
-                    }
-                };
+                let has = |byte: u8| class_contains(class, byte);
                 let fits = (0..=127).any(|byte| is_in_path(byte) && has(byte));
                 fits.then(|| Self { is_optional: false, is_absolute: has(b'/') })
             }

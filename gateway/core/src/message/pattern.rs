@@ -3,10 +3,13 @@
 
 mod coverage;
 
-use std::{borrow::Cow, fmt};
+use std::{borrow::Cow, cmp::Reverse, fmt};
 
 use compact_str::CompactString;
-use model::{route::PathMatch, template};
+use model::{
+    route::{PathMatch, regex_prefix},
+    template,
+};
 use regex::Regex;
 
 pub use self::coverage::{Address, Coverage};
@@ -30,7 +33,15 @@ pub enum PathPattern {
     /// The path must match these segments and wildcards.
     Template(Box<Template>),
     /// The complete path must match this regular expression.
-    Regex(Box<Regex>),
+    Regex(Box<PathRegex>),
+}
+
+/// A regular expression for the complete path.
+#[derive(Debug)]
+pub struct PathRegex {
+    compiled: Regex,
+    /// The literal beginning, as returned by [`regex_prefix`].
+    prefix: Box<str>,
 }
 
 /// The segments of a template.
@@ -51,7 +62,8 @@ enum Segment {
 }
 
 /// The shape of a pattern. The router finds all patterns of a shape with one look-up. The order of
-/// shapes is their precedence, highest first.
+/// shapes is their precedence, highest first, except that [`PathPattern::rank`] puts regular
+/// expressions among the prefixes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Shape {
     /// The exact path.
@@ -63,12 +75,19 @@ pub enum Shape {
     Template([u8; 16]),
     /// 63 minus the number of segments in the prefix, so that longer prefixes come first.
     Prefix(u8),
+    /// The length of the literal beginning of a regular expression, in bytes.
+    Regex(Reverse<u16>),
 }
 
 impl Shape {
     /// Returns the shape of a prefix with this many segments.
     pub(crate) fn prefix(depth: usize) -> Self {
         Self::Prefix(u8::try_from(SEGMENTS_MAX.saturating_sub(depth)).unwrap_or(0))
+    }
+
+    /// Returns the shape of a regular expression with this literal beginning.
+    pub fn regex(prefix: &str) -> Self {
+        Self::Regex(Reverse(u16::try_from(prefix.len()).unwrap_or(u16::MAX)))
     }
 
     /// Returns the kind of each segment in a template's shape.
@@ -118,20 +137,32 @@ impl PathPattern {
                 }
             },
             Some(PathMatch::Regex(text)) => {
-                let regex = matcher::regex(text, &format!("{path}.regex"), violations)?;
-                Some(Self::Regex(Box::new(regex)))
+                let compiled = matcher::regex(text, &format!("{path}.regex"), violations)?;
+                Some(Self::Regex(Box::new(PathRegex { compiled, prefix: regex_prefix(text).into() })))
             }
         }
     }
 
-    /// Returns the shape, or `None` for a regular expression, which can only be found by trying.
-    pub fn shape(&self) -> Option<Shape> {
+    /// Returns the shape by which the router finds this pattern.
+    pub fn shape(&self) -> Shape {
         match self {
-            Self::Exact(_) => Some(Shape::Exact),
-            Self::Template(template) => Some(Shape::Template(template.code())),
-            Self::Prefix(prefix) => Some(Shape::prefix(depth(prefix))),
-            Self::Regex(_) => None,
+            Self::Exact(_) => Shape::Exact,
+            Self::Template(template) => Shape::Template(template.code()),
+            Self::Prefix(prefix) => Shape::prefix(depth(prefix)),
+            Self::Regex(regex) => Shape::regex(&regex.prefix),
         }
+    }
+
+    /// Returns the rank among patterns that match the same path. The lowest rank wins. A regular
+    /// expression ranks like a prefix of its literal beginning. In a tie, the longest expression
+    /// comes first, and the prefix last.
+    pub fn rank(&self) -> impl Ord + use<> {
+        let (shape, prefix_len, regex_len) = match self {
+            Self::Exact(_) | Self::Template(_) => (self.shape(), 0, 0),
+            Self::Prefix(prefix) => (Shape::prefix(0), prefix.len(), 0),
+            Self::Regex(regex) => (Shape::prefix(0), regex.prefix.len(), regex.compiled.as_str().len()),
+        };
+        (shape, Reverse(prefix_len), Reverse(regex_len))
     }
 
     /// Returns the literals, which are the look-up key among patterns with the same shape.
@@ -139,14 +170,14 @@ impl PathPattern {
         match self {
             Self::Exact(text) | Self::Prefix(text) => vec![text],
             Self::Template(template) => template.segments.iter().filter_map(Segment::literal).collect(),
-            Self::Regex(_) => Vec::new(),
+            Self::Regex(regex) => vec![&regex.prefix],
         }
     }
 
     /// True if the text of the pattern contains this character.
     pub fn contains(&self, character: char) -> bool {
         match self {
-            Self::Regex(regex) => regex.as_str().contains(character),
+            Self::Regex(regex) => regex.compiled.as_str().contains(character),
             _ => self.literals().iter().any(|text| text.contains(character)),
         }
     }
@@ -159,7 +190,7 @@ impl PathPattern {
                 path.strip_prefix(want.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
             }
             Self::Template(template) => template.matches(path),
-            Self::Regex(regex) => regex.is_match(path),
+            Self::Regex(regex) => regex.compiled.is_match(path),
         }
     }
 
@@ -170,7 +201,7 @@ impl PathPattern {
             Self::Template(template) => {
                 template::variables(&template.text).find(|variable| variable.name == name)?.find(path)
             }
-            Self::Regex(regex) => group(regex, name, path),
+            Self::Regex(regex) => group(&regex.compiled, name, path),
             Self::Exact(_) | Self::Prefix(_) => None,
         }
     }
@@ -182,18 +213,12 @@ impl PathPattern {
                 .filter_map(|variable| Some((Cow::Borrowed(variable.name), variable.find(path)?)))
                 .collect(),
             Self::Regex(regex) => {
-                let names = regex.capture_names().enumerate().skip(1);
+                let names = regex.compiled.capture_names().enumerate().skip(1);
                 let names = names.map(|(at, name)| name.map_or(Cow::Owned(at.to_string()), Cow::Borrowed));
                 names.filter_map(|name| Some((name.clone(), self.variable(&name, path)?))).collect()
             }
             Self::Exact(_) | Self::Prefix(_) => Vec::new(),
         }
-    }
-
-    /// Returns the length of a regular expression, or 0 for other patterns. Longer ones have
-    /// precedence.
-    pub fn regex_len(&self) -> usize {
-        if let Self::Regex(regex) = self { regex.as_str().len() } else { 0 }
     }
 
     /// Returns the prefix without trailing slash, or `None` for other patterns.
@@ -206,7 +231,7 @@ impl PathPattern {
         match self {
             Self::Exact(text) | Self::Prefix(text) => text.split('/').nth(1),
             Self::Template(template) => template.segments.first().and_then(Segment::literal),
-            Self::Regex(_) => None,
+            Self::Regex(regex) => regex.prefix.split('/').nth(1),
         }
     }
 }
@@ -218,7 +243,7 @@ impl fmt::Display for PathPattern {
             Self::Prefix(text) if text.is_empty() => f.write_str("prefix /"),
             Self::Prefix(text) => write!(f, "prefix {text}"),
             Self::Template(template) => write!(f, "template {}", template.text),
-            Self::Regex(regex) => write!(f, "regex {}", matcher::original_regex(regex)),
+            Self::Regex(regex) => write!(f, "regex {}", matcher::original_regex(&regex.compiled)),
         }
     }
 }
@@ -385,7 +410,7 @@ mod tests {
             r#"{"prefix":"/"}"#,
         ]
         .iter()
-        .map(|text| pattern(text).unwrap().shape().unwrap())
+        .map(|text| pattern(text).unwrap().shape())
         .collect();
         assert!(shapes.is_sorted_by(|a, b| a < b), "{shapes:?}");
     }

@@ -7,7 +7,6 @@ use gateway_core::{
         header_map, host,
         matcher::{Arrival, Head},
         path::{self, RawPath},
-        pattern::Shape,
         reading::Reading,
         reason::Reason,
     },
@@ -165,11 +164,8 @@ impl ExaminedMatch<'_> {
     fn order(&self, other: &Self) -> Ordering {
         let rank = |one: &Self| {
             let wildcard = one.host.starts_with('*');
-            // Exact hosts come first, then the longest wildcard, then any host. Within a host,
-            // regular expressions come last.
-            let host = (one.host.is_empty(), wildcard, usize::MAX - one.host.len());
-            let shape: Option<Shape> = one.route.matches[one.index].path.shape();
-            (host, shape.is_none(), shape)
+            // Exact hosts come first, then the longest wildcard, then any host.
+            (one.host.is_empty(), wildcard, usize::MAX - one.host.len())
         };
         let by_rank = rank(self).cmp(&rank(other));
         by_rank.then_with(|| router::precedence((self.route, self.index), (other.route, other.index)))

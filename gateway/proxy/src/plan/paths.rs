@@ -146,10 +146,12 @@ impl Plan {
 
     /// Checks that targets can't interpret a normalised path as another route's path: servlet
     /// containers ignore parameters (`;`), and most targets decode `%40` to `@`. A pattern that
-    /// itself contains the parameter or the escape is exempt.
+    /// itself requires the parameter or the escape is exempt.
     fn check_normal(&self, head: &Head<'_>, matched: Matched<'_>, reading: &Reading) -> Result<(), Unrouted> {
         let pattern = &matched.route.matches[matched.index].path;
-        if let Some(path) = path::without_parameters(head.path).filter(|_| !pattern.contains(';')) {
+        if let Some(path) = path::without_parameters(head.path)
+            && (!pattern.contains(';') || pattern.matches(&path))
+        {
             let other = self.route_in(&Head { path: &path, ..*head }, reading);
             if !other.is_some_and(|other| Arc::ptr_eq(other.route, matched.route)) {
                 return Err(Unrouted::Parameters);

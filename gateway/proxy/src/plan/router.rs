@@ -1,13 +1,13 @@
 //! Finds the route of a request by host, path and other conditions, for any number of routes.
 //!
 //! Each host has a list of the shapes of its path patterns (exact paths, prefixes by length,
-//! templates by the positions of their wildcards) in the order of precedence. For each shape, one
-//! look-up in a hash map finds the patterns that match the path. So the time depends on the number
-//! of shapes, not on the number of routes. Only regular expressions must be tried one after
-//! another.
+//! templates by the positions of their wildcards, regular expressions by the length of their literal
+//! beginning). For each shape, one look-up in a hash map finds the patterns that match the path. So
+//! the time depends on the number of shapes, not on the number of routes. Only regular expressions
+//! with the same beginning must be tried one after another.
 
 use std::{
-    cmp::Ordering,
+    cmp::{Ordering, Reverse},
     hash::{BuildHasher, Hasher},
     sync::Arc,
 };
@@ -57,10 +57,8 @@ struct Host {
     id: u32,
     /// The number of the host's routes that are not from Kubernetes.
     own_routes: u32,
-    /// The shapes of the host's path patterns, each with its pattern count, in order of precedence.
+    /// The shapes of the host's path patterns, each with its pattern count, in ascending order.
     shapes: SmallVec<[(Shape, u32); 2]>,
-    /// The host's regex matches, in order of precedence.
-    regexes: Option<Arc<Vec<Candidate>>>,
 }
 
 /// One match of a route, for one of the route's hosts.
@@ -72,7 +70,7 @@ struct Candidate {
 }
 
 /// Candidates with the same hash, in the order of precedence. Nearly always, they have the same
-/// host and pattern.
+/// host, and the same pattern or beginning of a regular expression.
 #[derive(Clone)]
 enum Bucket {
     One(Candidate),
@@ -81,7 +79,7 @@ enum Bucket {
 
 impl Host {
     fn new(key: &str, id: u32) -> Self {
-        Self { name: key.into(), id, own_routes: 0, shapes: SmallVec::new(), regexes: None }
+        Self { name: key.into(), id, own_routes: 0, shapes: SmallVec::new() }
     }
 }
 
@@ -90,7 +88,7 @@ impl Candidate {
         &self.route.matches[usize::from(self.index)]
     }
 
-    /// Returns the order of candidates whose host and path are equally specific.
+    /// Returns the order of candidates whose hosts are equally specific.
     fn order(&self, other: &Self) -> Ordering {
         precedence((&self.route, self.index.into()), (&other.route, other.index.into()))
     }
@@ -137,17 +135,17 @@ impl Bucket {
     }
 }
 
-/// Returns the order of two matches whose host and path are equally specific: by the length of a
-/// regular expression, then method, headers, query, rank in Kubernetes (other routes come
-/// first), age of the route, name of the route, and position in the route.
+/// Returns the order of two matches whose hosts are equally specific: by path, then method, headers,
+/// query, rank in Kubernetes (other routes come first), age of the route, name of the route, and
+/// position in the route.
 pub(crate) fn precedence(
     (a, a_index): (&CompiledRoute, usize),
     (b, b_index): (&CompiledRoute, usize),
 ) -> Ordering {
     let (a_match, b_match) = (&a.matches[a_index], &b.matches[b_index]);
-    let by_length = b_match.path.regex_len().cmp(&a_match.path.regex_len());
+    let by_path = a_match.path.rank().cmp(&b_match.path.rank());
     let (a_origin, b_origin) = (a.kubernetes(), b.kubernetes());
-    by_length
+    by_path
         // In the Gateway API, the scheme that a redirect implies makes no rule more specific.
         .then_with(|| a_match.rank(a_origin.is_none()).cmp(&b_match.rank(b_origin.is_none())))
         .then_with(|| a_origin.map(KubernetesOrigin::rank).cmp(&b_origin.map(KubernetesOrigin::rank)))
@@ -221,14 +219,19 @@ impl Router {
                 && candidate.route.is_attached(head)
                 && matcher.matches_other_conditions(head, reading)
         };
-        for (shape, _) in &host.shapes {
-            let Some(hash) = self.probe(host.id, *shape, segments) else { continue };
-            let found = self.buckets.get(hash).find_map(|bucket| bucket.candidates().iter().find(takes));
-            if found.is_some() {
-                return found;
-            }
-        }
-        host.regexes.as_ref()?.iter().find(takes)
+        let look_up = |(shape, _): &(Shape, u32)| {
+            let hash = self.probe(host.id, *shape, segments)?;
+            self.buckets.get(hash).find_map(|bucket| bucket.candidates().iter().find(takes))
+        };
+
+        let first_regex = host.shapes.partition_point(|(shape, _)| !matches!(shape, Shape::Regex(_)));
+        let (others, regexes) = host.shapes.split_at(first_regex);
+        let Some(found) = others.iter().find_map(look_up) else { return regexes.iter().find_map(look_up) };
+
+        // A regular expression wins against a prefix that is no longer than its literal beginning.
+        let Some(prefix) = found.matcher().path.prefix() else { return Some(found) };
+        let tie = Shape::regex(prefix);
+        regexes.iter().take_while(|(shape, _)| *shape <= tie).find_map(look_up).or(Some(found))
     }
 
     /// Returns the hash that a matching pattern of this shape would have, or `None` if no pattern
@@ -240,6 +243,7 @@ impl Router {
             Shape::Prefix(inverse) => {
                 hash_piece(&mut hash, segments.first(SEGMENTS_MAX - usize::from(inverse))?);
             }
+            Shape::Regex(Reverse(len)) => hash_lowercase(&mut hash, segments.path.get(..usize::from(len))?),
             Shape::Template(code) => {
                 let mut position = 0;
                 for kind in Shape::kinds(code) {
@@ -274,10 +278,7 @@ impl Router {
             host.own_routes += u32::from(route.kubernetes().is_none());
             for (index, matcher) in (0u16..).zip(&route.matches) {
                 let candidate = Candidate { route: route.clone(), host: host.id, index };
-                let Some((shape, hash)) = pattern_hash(&self.hasher, host.id, matcher) else {
-                    insert_sorted(Arc::make_mut(host.regexes.get_or_insert_default()), candidate);
-                    continue;
-                };
+                let (shape, hash) = pattern_hash(&self.hasher, host.id, matcher);
                 match host.shapes.binary_search_by_key(&shape, |(shape, _)| *shape) {
                     Ok(at) => host.shapes[at].1 += 1,
                     Err(at) => host.shapes.insert(at, (shape, 1)),
@@ -298,7 +299,7 @@ impl Router {
             let Some(host) = self.hosts.get_mut(hash, |host| host.name == key) else { continue };
             host.own_routes = host.own_routes.saturating_sub(route.kubernetes().is_none().into());
             for matcher in &route.matches {
-                let Some((shape, hash)) = pattern_hash(&self.hasher, host.id, matcher) else { continue };
+                let (shape, hash) = pattern_hash(&self.hasher, host.id, matcher);
                 if let Ok(at) = host.shapes.binary_search_by_key(&shape, |(shape, _)| *shape) {
                     host.shapes[at].1 -= 1;
                     if host.shapes[at].1 == 0 {
@@ -310,13 +311,7 @@ impl Router {
                     self.buckets.remove(hash, |_| true);
                 }
             }
-            let is_there =
-                |regexes: &&mut Arc<Vec<Candidate>>| regexes.iter().any(|one| one.belongs_to(route));
-            if let Some(regexes) = host.regexes.as_mut().filter(is_there) {
-                Arc::make_mut(regexes).retain(|candidate| !candidate.belongs_to(route));
-            }
-            host.regexes.take_if(|regexes| regexes.is_empty());
-            if host.shapes.is_empty() && host.regexes.is_none() {
+            if host.shapes.is_empty() {
                 self.hosts.remove(hash, |host| host.name == key);
                 self.count_wildcard(key, -1);
             }
@@ -352,18 +347,29 @@ fn shape_hash(hasher: &RandomState, host: u32, shape: Shape) -> ahash::AHasher {
         Shape::Exact => hash.write_u8(0),
         Shape::Prefix(inverse) => hash.write_u8(1 + inverse),
         Shape::Template(code) => hash.write(&code),
+        Shape::Regex(_) => hash.write_u8(u8::MAX),
     }
     hash
 }
 
-/// Returns the shape and the hash of this match, or `None` for a regular expression.
-fn pattern_hash(hasher: &RandomState, host: u32, matcher: &CompiledMatch) -> Option<(Shape, u64)> {
-    let shape = matcher.path.shape()?;
+/// Returns the shape and the hash of this match.
+fn pattern_hash(hasher: &RandomState, host: u32, matcher: &CompiledMatch) -> (Shape, u64) {
+    let shape = matcher.path.shape();
     let mut hash = shape_hash(hasher, host, shape);
     for literal in matcher.path.literals() {
-        hash_piece(&mut hash, literal);
+        match shape {
+            Shape::Regex(_) => hash_lowercase(&mut hash, literal),
+            _ => hash_piece(&mut hash, literal),
+        }
     }
-    Some((shape, hash.finish()))
+    (shape, hash.finish())
+}
+
+/// Hashes a string in lower case, because a regular expression may ignore case.
+fn hash_lowercase(hash: &mut ahash::AHasher, text: &str) {
+    for byte in text.bytes() {
+        hash.write_u8(byte.to_ascii_lowercase());
+    }
 }
 
 /// Hashes a string and a terminator, so that `a`, `bc` and `ab`, `c` hash differently.

@@ -248,7 +248,8 @@ async fn grpc_calls_pass_only_if_the_route_has_all_paths_of_their_method() {
         (json!({"hosts": ["*.example"], "match": [{"path": {"regex": "/items/[0-9]+"}}]}), "Get Put"),
         (json!({"hosts": ["b.example"], "match": [{"path": {"prefix": "/items"}}]}), ""),
         (json!({"match": [{"path": {"prefix": "/items/7/parts"}}]}), ""),
-        (json!({"match": [{"path": {"regex": "/.*"}}]}), ""),
+        (json!({"match": [{"path": {"regex": "/items/[0-9]+"}}]}), "Get Put"),
+        (json!({"match": [{"path": {"regex": "/other/.*"}}]}), ""),
     ] {
         let mut route = other.clone();
         route["respond"] = json!({"status": 401});

@@ -38,11 +38,19 @@ impl PathPattern {
             Self::Prefix(text) => compare(&literals(text), true, paths),
             Self::Template(template) => compare(&template.segments, false, paths),
             // An expression that accepts `*` as a segment is taken to accept any segment.
-            Self::Regex(regex) if regex.is_match(paths) => Coverage::All,
-            Self::Regex(_) if paths.contains('*') => Coverage::Part,
+            Self::Regex(regex) if regex.compiled.is_match(paths) => Coverage::All,
+            Self::Regex(regex) if may_begin_with(paths, &regex.prefix) => Coverage::Part,
             Self::Regex(_) => Coverage::None,
         }
     }
+}
+
+/// True if `paths` have a wildcard, and the text before it does not contradict `prefix`.
+fn may_begin_with(paths: &str, prefix: &str) -> bool {
+    let Some((start, _)) = paths.split_once('*') else { return false };
+    // `paths` have no escapes.
+    let prefix = prefix.bytes().take_while(|byte| *byte != b'%');
+    start.bytes().zip(prefix).all(|(have, want)| have.eq_ignore_ascii_case(&want))
 }
 
 fn compare(pattern: &[Segment], is_prefix: bool, paths: &str) -> Coverage {

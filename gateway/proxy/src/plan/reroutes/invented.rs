@@ -15,9 +15,9 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use model::{
     Config, Name, Route,
     requirement::Share,
-    route::{Listener, Match, PathMatch, Scheme, ValueMatch},
+    route::{Listener, Match, PathMatch, Scheme, ValueMatch, class_contains},
 };
-use regex_syntax::hir::{Class, Hir, HirKind};
+use regex_syntax::hir::{Hir, HirKind};
 
 use crate::plan::required::{self, ways::translate};
 
@@ -172,12 +172,7 @@ fn example(hir: &Hir) -> Option<String> {
         HirKind::Empty | HirKind::Look(_) => Some(String::new()),
         HirKind::Literal(literal) => String::from_utf8(literal.0.to_vec()).ok(),
         HirKind::Class(class) => {
-            let contains = |byte: &u8| match class {
-                Class::Unicode(set) => {
-                    set.iter().any(|one| (one.start()..=one.end()).contains(&char::from(*byte)))
-                }
-                Class::Bytes(set) => set.iter().any(|one| (one.start()..=one.end()).contains(byte)),
-            };
+            let contains = |byte: &u8| class_contains(class, *byte);
             (b'a'..=b'z').chain(b'!'..=b'~').find(contains).map(|byte| char::from(byte).to_string())
         }
         HirKind::Repetition(repetition) => {

@@ -43,17 +43,14 @@ impl Router {
             return found.clone();
         }
         drop(known);
-        let regexes = host.regexes.iter().flat_map(|regexes| regexes.iter());
-        let candidates = self.buckets.iter().flat_map(Bucket::candidates).chain(regexes);
+        let candidates = self.buckets.iter().flat_map(Bucket::candidates);
         let mut found: Vec<(Candidate, Coverage)> = candidates
             .filter(|candidate| candidate.host == host.id)
             .map(|candidate| (candidate, candidate.matcher().path.coverage(paths)))
             .filter(|(_, coverage)| *coverage != Coverage::None)
             .map(|(candidate, coverage)| (candidate.clone(), coverage))
             .collect();
-        // Regular expressions have no shape, and come last.
-        let shape = |candidate: &Candidate| candidate.matcher().path.shape().ok_or(());
-        found.sort_by(|(a, _), (b, _)| shape(a).cmp(&shape(b)).then_with(|| a.order(b)));
+        found.sort_by(|(a, _), (b, _)| a.order(b));
         let found = Overlapping::from(found);
         let mut known = self.overlaps.write();
         known.entry(host.id).or_default().insert(paths.into(), found.clone());

@@ -46,9 +46,9 @@ fn more_specific_routes_have_precedence() {
         ("any", r#""hosts":[]"#.to_owned()),
         ("wild", r#""hosts":["*.h"]"#.to_owned()),
         ("longer-wild", r#""hosts":["*.b.h"]"#.to_owned()),
-        ("regex", format!(r#"{h},"match":[{{"path":{{"regex":"/a/.*"}}}}]"#)),
         ("root", format!(r#"{h},"match":[{{"path":{{"regex":"/a/.*|/nope"}},"methods":["PUT"]}}]"#)),
         ("short", format!(r#"{h},"match":[{{"path":{{"prefix":"/a"}}}}]"#)),
+        ("regex", format!(r#"{h},"match":[{{"path":{{"regex":"(?i)^/a/.*x"}}}}]"#)),
         ("long", format!(r#"{h},"match":[{{"path":{{"prefix":"/a/b/"}}}}]"#)),
         ("query", format!(r#"{h},"match":[{{"path":{{"prefix":"/a/b"}},"query":{{"q":{{"exact":"1"}}}}}}]"#)),
         (
@@ -68,6 +68,9 @@ fn more_specific_routes_have_precedence() {
         ("GET", "h", "/a/b/x", &["x"], "header"),
         ("GET", "h", "/a/b/x", &[], "query"),
         ("GET", "h", "/a/bc", &[], "short"),
+        ("GET", "h", "/a/x", &[], "regex"),
+        ("GET", "h", "/A/x", &[], "regex"),
+        ("PUT", "h", "/a/bc", &[], "short"),
         ("PUT", "h", "/nope", &[], "root"),
         ("GET", "h", "/nope", &[], "any"),
         ("GET", "h", "/ab", &[], "any"),
@@ -152,7 +155,11 @@ fn naive_path(spec: Option<&PathMatch>, path: &str) -> Option<[i64; 6]> {
             let takes = path == want || path.starts_with(&format!("{want}/"));
             takes.then_some([2, len(want), 0, 0, 0, 0])
         }
-        Some(PathMatch::Regex(_)) => unreachable!(),
+        Some(PathMatch::Regex(regex)) => {
+            let (start, end) = regex.split_once(".*").unwrap();
+            let takes = path.strip_prefix(start).is_some_and(|rest| rest.ends_with(end));
+            takes.then_some([2, len(start), len(regex), 0, 0, 0])
+        }
         Some(PathMatch::Template(template)) => {
             let (want, have): (Vec<&str>, Vec<&str>) =
                 (template.split('/').collect(), path.split('/').collect());
@@ -183,6 +190,7 @@ fn naive_path(spec: Option<&PathMatch>, path: &str) -> Option<[i64; 6]> {
 fn path_match() -> impl Strategy<Value = Option<PathMatch>> {
     prop_oneof![
         Just(None),
+        r"(/[ab]){0,2}/?\.\*[ab]?".prop_map(|text| Some(PathMatch::Regex(text))),
         "(/[ab]){1,3}/?".prop_map(|text| Some(PathMatch::Exact(text))),
         "(/[ab]){1,3}/?".prop_map(|text| Some(PathMatch::Prefix(text))),
         (prop::collection::vec(0..4u8, 1..4), any::<bool>()).prop_map(|(kinds, rest)| {
