@@ -21,6 +21,8 @@ const Z_SCORE_OF_DOUBTS: f64 = 2.0;
 const OUTAGE_SLICES: [usize; 5] = [1, 2, 4, 9, 20];
 /// The maximum number of slices that count as bursts. Each burst can spoil two.
 const BURST_SLICES_MAX: usize = 6;
+/// From this share on, harm is a lockout: hardly any request is served.
+const LOCKOUT_SHARE: f64 = 0.95;
 
 /// The traffic before and since the start of a guard's phase, or of a canary's step.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -156,18 +158,20 @@ impl Trial {
             // A revert leads back to the end of the baseline. If that was bad, the change must be worse.
             for slices in OUTAGE_SLICES {
                 let end = before.last(slices);
-                let is_outage =
-                    find_lasting(&end, &before.during(&(0..before.start_of_last(slices)))).is_some();
-                if is_outage || slices > 2 {
+                let outage = find_lasting(&end, &before.during(&(0..before.start_of_last(slices))));
+                let is_lockout =
+                    |harm: &Harm| outage.as_ref().is_some_and(|outage| is_new_lockout(harm, outage, &end));
+                if outage.is_some() || slices > 2 {
                     let is_repair = is_lesser_evil(&candidate, &end);
-                    found.retain(|harm| !is_repair(harm));
+                    found.retain(|harm| is_lockout(harm) || !is_repair(harm));
                 }
-                if is_outage {
-                    let worse = view.compare((&end, relation), after);
-                    for harm in found
-                        .iter_mut()
-                        .filter(|one| one.symptom == Symptom::Slow || !confirms(&worse, one.symptom))
-                    {
+
+                let Some(outage) = &outage else { continue };
+                let worse = view.compare((&end, relation), after);
+                for harm in &mut found {
+                    let is_worse =
+                        outage.symptom == Symptom::Slow || is_lockout(harm) || confirms(&worse, harm.symptom);
+                    if harm.symptom == Symptom::Slow || !is_worse {
                         harm.doubt.get_or_insert(Doubt::Earlier);
                     }
                 }
@@ -202,16 +206,31 @@ impl Trial {
     }
 }
 
-/// Returns the worst symptom that most slices of `responses` seem to have more often than the baseline.
-fn find_lasting(responses: &Responses, baseline: &Responses) -> Option<Symptom> {
+/// Returns the worst harm that most slices of `responses` seem to have more often than the baseline.
+fn find_lasting(responses: &Responses, baseline: &Responses) -> Option<Harm> {
     let found = compare((baseline, Baseline::Shares), responses, &[], Z_SCORE_OF_DOUBTS);
-    let mut certain = found.iter().filter(|harm| harm.doubt.is_none() && !harm.is_minor);
-    certain.find(|harm| is_in_most_slices(harm, responses)).map(|harm| harm.symptom)
+    let mut certain = found.into_iter().filter(|harm| harm.doubt.is_none() && !harm.is_minor);
+    certain.find(|harm| is_in_most_slices(harm, responses))
+}
+
+/// True if `harm` is a lockout, and the `earlier` harm at the `end` of the baseline was mild. On a
+/// quiet route, that end has too few requests for a significant comparison.
+fn is_new_lockout(harm: &Harm, earlier: &Harm, end: &Responses) -> bool {
+    if harm.symptom == Symptom::Slow || harm.share < LOCKOUT_SHARE {
+        return false;
+    }
+
+    let end = harm.select(end).sum();
+    let has_served_a_third = end.good(earlier.symptom) * 3 > end.requests();
+    let is_same = earlier.symptom == harm.symptom && earlier.failure == harm.failure;
+    let is_unrelated_blip = !is_same && end.requests() < BASELINE_REQUESTS_MIN;
+    has_served_a_third || is_unrelated_blip
 }
 
 /// Returns a test whether a harm of `candidate` is no worse than the failures that `other` has instead.
 fn is_lesser_evil(candidate: &Responses, other: &Responses) -> impl Fn(&Harm) -> bool + use<> {
-    let failing = find_lasting(other, candidate).filter(|symptom| *symptom != Symptom::Slow);
+    let failing =
+        find_lasting(other, candidate).map(|harm| harm.symptom).filter(|symptom| *symptom != Symptom::Slow);
     let is_better = candidate.sum().is_better_than(other.sum());
     move |harm| failing.is_some_and(|symptom| is_better || symptom <= harm.symptom)
 }

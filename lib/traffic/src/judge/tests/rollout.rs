@@ -259,6 +259,29 @@ fn a_slowdown_that_began_earlier_is_not_blamed_on_the_change() {
 }
 
 #[test]
+fn mild_trouble_before_a_change_excuses_no_lockout_of_a_quiet_route() {
+    for (seconds, trouble) in [
+        (6, vec![load(2, 200).taking(1_000)]),
+        (6, vec![load(1, 200), load(1, 500)]),
+        (6, vec![load(1, 200), load(1, 404)]),
+        (6, vec![load(1, 200), load(1, 401)]),
+        (6, vec![load(1, 200), load(1, 302)]),
+        (1, vec![load(2, 503)]),
+        (1, vec![load(1, 404)]),
+    ] {
+        for (status, symptom) in
+            [(401, Symptom::ClientErrors), (308, Symptom::Redirects), (502, Symptom::Errors)]
+        {
+            let mut route = Route::new();
+            route.serve(60, &[load(2, 200)]).serve(seconds, &trouble);
+
+            let found = route.change(27, &[load(2, status)]);
+            assert_eq!(verdict(found), Some((symptom, None)), "{status} after {trouble:?}");
+        }
+    }
+}
+
+#[test]
 fn the_repair_of_an_outage_is_no_harm() {
     for ms in [200, 900] {
         let mut route = Route::new();

@@ -252,6 +252,24 @@ fn a_change_during_an_outage_that_began_earlier_is_not_reverted() {
 }
 
 #[test]
+fn mild_trouble_before_a_change_hides_at_most_2_percent_of_lockouts_of_quiet_routes() {
+    for (name, trouble) in [
+        ("slowness", Weather { slow: 1.0, ..Weather::default() }),
+        ("errors", Weather { errors: 0.2, ..Weather::default() }),
+    ] {
+        let run = |seed| {
+            let mut model = Model { requests_per_s: 2.0, ..Model::new(seed, 1.0) };
+            !model.is_reverted_in(GUARD_S, |at_s| match at_s {
+                CHANGE_S.. => Weather { refused: 1.0, ..Weather::default() },
+                _ if at_s >= CHANGE_S - 6 => trouble,
+                _ => Weather::default(),
+            })
+        };
+        assert!(percentage(&format!("lockouts hidden by earlier {name}"), run) <= 2.0);
+    }
+}
+
+#[test]
 fn a_change_is_not_reverted_for_targets_that_go_down() {
     let run = |seed| {
         let mut model = Model::new(seed, 1.0);
