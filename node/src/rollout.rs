@@ -4,6 +4,7 @@
 //! and each step of a canary. The leader adds up these trials, judges them, and commits the result.
 
 mod canary;
+mod fallback;
 mod guard;
 mod rows;
 mod serving;
@@ -28,10 +29,7 @@ use self::{
     guard::PhaseWatch,
     trials::{LocalTrials, Reports},
 };
-pub(crate) use self::{
-    canary::{find_unreachable, next_step},
-    serving::serve,
-};
+pub(crate) use self::{canary::next_step, fallback::find_obstacle_to_abort, serving::serve};
 use crate::{
     cluster::{member::Member, questions::Responders},
     doctor::{Doctor, JUDGE_DELAY_MS},
@@ -121,6 +119,12 @@ pub(crate) async fn lead(
         (phase, steps)
     };
     member.while_leader(|| INTERVAL, round).await;
+}
+
+/// Ends the changes that nobody confirms in time, while this node is the leader.
+pub(crate) async fn end_expired_changes(node: Arc<Node>, member: Arc<Member>) {
+    let consensus = member.consensus.clone();
+    consensus.end_expired_changes(|| fallback::find_obstacle_to_revert(&node, &member)).await;
 }
 
 /// Describes the open change and all canaries, with the traffic of the nodes that answer.

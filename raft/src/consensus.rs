@@ -202,7 +202,6 @@ impl Consensus {
             compaction::run(consensus.clone(), cutoff).map(drop).boxed(),
             health::run(consensus.clone()).boxed(),
             report::log_changes(consensus.clone()).boxed(),
-            unconfirmed::revert_expired(consensus.clone()).boxed(),
             membership::reconcile(consensus.clone()).boxed(),
         ];
         let mut tasks = consensus.inner.tasks.lock().await;

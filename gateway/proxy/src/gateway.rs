@@ -1,5 +1,6 @@
 //! The data plane: starts the server, installs configs, and registers metrics.
 
+mod availability;
 mod explain;
 pub mod trial;
 mod watching;

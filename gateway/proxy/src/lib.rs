@@ -45,6 +45,7 @@ pub use gateway_core::{
 pub use policy::Catalog;
 pub use upstream::{
     health::{
+        availability::DefaultCheck,
         checks::{CheckResult, Checks},
         diagnosis::{FailingName, FailingTarget, TargetFault},
     },

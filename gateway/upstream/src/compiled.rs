@@ -49,7 +49,7 @@ pub struct CompiledUpstream {
     /// True if there are no endpoints yet, because a source has not answered.
     pub is_resolving: bool,
     /// True if a source has neither answered nor failed yet.
-    has_pending_source: bool,
+    pub(crate) has_pending_source: bool,
     /// When the endpoints last changed without a change of the config, in milliseconds since the Unix
     /// epoch. 0 if they never did. The first answer of a source is no change.
     pub targets_changed_ms: u64,

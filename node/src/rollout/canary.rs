@@ -1,9 +1,8 @@
 //! Judges canaries: moves them to their next step, or lets them fail.
 
-use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+use std::collections::BTreeMap;
 
 use base::clock;
-use gateway::Gateway;
 use model::{
     Config, Name,
     api::{CanaryStatus, FoundProblem, ProblemKind},
@@ -11,20 +10,14 @@ use model::{
     event::Action,
     rollout::{CanaryProgress, CanaryState, REQUESTS_MIN},
 };
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
-    task::JoinSet,
-    time::{Instant, timeout},
-};
+use tokio::time::Instant;
 use traffic::{Doubt, Trial, Variant};
 
-use super::{Finding, counts, explain, is_over, trials::Reports, without_own_harm};
+use super::{
+    Finding, counts, explain, fallback::find_obstacle_to_abort, is_over, trials::Reports, without_own_harm,
+};
 use crate::{blame::describe_symptom, cluster::member::Member, doctor::percent, node::Node};
 
-/// Time limit for each step of a probe of a stable target, and the number of targets that are tried.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-const TRIED_MAX: usize = 16;
 /// A step that lasts this many times its `every` is a problem.
 const OVERDUE_FACTOR: u32 = 3;
 
@@ -87,7 +80,7 @@ impl StepWatches {
                 }
                 Decision::Move(next, _)
                     if next.failure.is_some()
-                        && let Some(down) = find_unreachable(node, route).await =>
+                        && let Some(down) = find_obstacle_to_abort(node, route).await =>
                 {
                     Some(format!("it is worse than the stable version was, but {down}"))
                 }
@@ -190,39 +183,6 @@ fn judge(progress: &CanaryProgress, trial: &Trial, is_due: bool, now_s: u64) -> 
     Decision::Move(Box::new(next), detail)
 }
 
-/// Says so if no healthy target of a route's `upstream` is available. That side may have had no requests for a
-/// while, so only a probe shows it.
-pub(crate) async fn find_unreachable(node: &Node, route: &Name) -> Option<String> {
-    let plan = node.with_gateway(Gateway::plan).ok()?;
-    let name = plan.config().routes.get(route)?.spec.upstream.as_ref()?;
-    let upstream = plan.upstream(name)?;
-    let failing = upstream.failing_targets();
-    let is_healthy = |label: &str| !failing.iter().any(|target| target.is_unhealthy && target.label == label);
-    let endpoints = upstream.endpoints.all().iter().filter(|one| one.weight > 0 && is_healthy(&one.label));
-    let mut attempts: JoinSet<_> =
-        endpoints.take(TRIED_MAX).map(|one| is_available(one.address, one.authority.clone())).collect();
-    while let Some(attempt) = attempts.join_next().await {
-        if matches!(attempt, Ok(true)) {
-            return None;
-        }
-    }
-    Some(format!("the targets of upstream {name} are down"))
-}
-
-/// True if a target accepts a connection, and does not answer like a load balancer without backends. Targets
-/// that need TLS or HTTP/2 answer something else.
-async fn is_available(address: SocketAddr, authority: Box<str>) -> bool {
-    let Ok(Ok(mut stream)) = timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await else { return false };
-    let (request, mut start) =
-        (format!("GET / HTTP/1.1\r\nhost: {authority}\r\nconnection: close\r\n\r\n"), [0; 12]);
-    let asking = async {
-        stream.write_all(request.as_bytes()).await?;
-        stream.read_exact(&mut start).await
-    };
-    timeout(PROBE_TIMEOUT, asking).await.ok().and_then(Result::ok).is_none()
-        || !matches!(&start[8..], b" 502" | b" 503" | b" 504")
-}
-
 /// Returns the progress that follows this one, with the traffic of the step that ends. In the last step, the
 /// stable side keeps its counts of the step before.
 fn end_step(progress: &CanaryProgress, trial: &Trial) -> CanaryProgress {
@@ -259,28 +219,4 @@ pub(super) fn describe_all(config: &Config, reports: &Reports) -> Vec<CanaryStat
         }
     };
     all(config).map(status).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use tokio::net::TcpListener;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn a_load_balancer_without_backends_is_not_available() {
-        for (response, expected) in
-            [("HTTP/1.1 404 Not Found", true), ("HTTP/1.1 503 No Backend", false), ("", true)]
-        {
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let answering = async {
-                let (mut stream, _) = listener.accept().await.unwrap();
-                stream.write_all(response.as_bytes()).await.unwrap();
-                stream.shutdown().await.unwrap();
-                stream
-            };
-            let probing = is_available(listener.local_addr().unwrap(), "a".into());
-            assert_eq!(tokio::join!(probing, answering).0, expected, "{response}");
-        }
-    }
 }

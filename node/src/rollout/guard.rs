@@ -17,7 +17,9 @@ use tokio::time::Instant;
 use traffic::{Doubt, Harm};
 
 use super::{
-    Finding, counts, explain, is_over,
+    Finding, counts, explain,
+    fallback::find_obstacle_to_revert,
+    is_over,
     trials::{LISTED_MAX, Phase, Reports, Rows},
     without_own_harm,
 };
@@ -98,18 +100,15 @@ impl PhaseWatch {
         let times_s = [Some(now_s), None];
         let times_s = &times_s[..=usize::from(is_over)];
         let harms = rows.as_ref().map(|rows| self.find_harms(node, member, rows, control.as_ref(), times_s));
-        let harms = harms.unwrap_or_default();
+        let mut harms = harms.unwrap_or_default();
         let fault = self.guard.first_node.and_then(|first| {
             let fault = self.find_fault(member, first, reports)?;
             Some(format!("node {}, which went first, {fault}", member.name_of(first.node)))
         });
-        let decision = match (harms.first().filter(|worst| worst.meaning == Meaning::Caused), fault) {
-            (Some(RowHarm { harm, sentence, .. }), _) => Some(Decision::End(
-                Verdict::Reverted,
-                Some(describe_symptom(harm.symptom).0),
-                sentence.clone(),
-            )),
-            (None, Some(fault)) => Some(Decision::End(Verdict::Reverted, Some(Reason::Node), fault)),
+        let decision = match (harms.first_mut().filter(|worst| worst.meaning == Meaning::Caused), fault) {
+            // No node serves the change any more, so this revert moves no client.
+            (_, Some(fault)) => Some(Decision::End(Verdict::Reverted, Some(Reason::Node), fault)),
+            (Some(worst), None) => self.decide_by_harm(node, member, worst).await,
             (None, None) => self.decide_by_time(reports, rows.as_ref(), &harms, is_over),
         };
         let worse: Vec<usize> = harms.iter().map(|one| one.index).collect();
@@ -192,6 +191,20 @@ impl PhaseWatch {
             None if !is_serving => Some("has stopped or left the cluster".to_owned()),
             None => (self.heard.elapsed() >= SILENCE_MAX).then(|| "has not answered for 5s".to_owned()),
         }
+    }
+
+    /// Reverts a change that has caused harm, unless the old targets are gone. That obstacle is then
+    /// added to the sentence of the harm.
+    async fn decide_by_harm(&self, node: &Node, member: &Member, worst: &mut RowHarm) -> Option<Decision> {
+        if let Some(obstacle) = find_obstacle_to_revert(node, member).await {
+            worst.sentence = format!("{}, but {obstacle}", worst.sentence);
+            // A first phase holds, because its end would bring the harm to all nodes.
+            let is_on_all_nodes = self.guard.first_node.is_none();
+            return is_on_all_nodes.then(|| Decision::End(Verdict::Undecided, None, worst.sentence.clone()));
+        }
+
+        let (reason, _) = describe_symptom(worst.harm.symptom);
+        Some(Decision::End(Verdict::Reverted, Some(reason), worst.sentence.clone()))
     }
 
     /// Ends a phase in which the change has caused no harm.

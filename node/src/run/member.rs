@@ -123,6 +123,7 @@ impl Runner {
         tasks.spawn(restarted(both, move |(node, member)| notify::run(notifier.clone(), node, member)));
         tasks.spawn(restarted(both, |(node, member)| floating_ips::reach::watch(node, member)));
         tasks.spawn(restarted(both, |(node, member)| sources::fill_missing(node, member)));
+        tasks.spawn(restarted(both, |(node, member)| rollout::end_expired_changes(node, member)));
         tasks.spawn(restarted(both, |(node, member)| expire_drains(node, member)));
         tasks.spawn(restarted(both, |(node, member)| async move { node.renewals.expire(&member).await }));
         tasks.spawn(restarted(both, |(node, member)| registries::controller::lead(node, member)));

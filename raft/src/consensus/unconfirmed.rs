@@ -98,6 +98,15 @@ impl Consensus {
         }
     }
 
+    /// On the leader: reverts each change that nobody confirms in time. If `find_obstacle` returns
+    /// why the revert would harm clients, the change stays instead. Runs until consensus stops.
+    pub async fn end_expired_changes<F: Future<Output = Option<String>>>(
+        self,
+        find_obstacle: impl Fn() -> F,
+    ) {
+        self.inner.stop.run_until_cancelled(Box::pin(watch_deadline(&self, find_obstacle))).await;
+    }
+
     async fn revert_open(&self, revision: Revision, action: Action) -> Result<(), Error> {
         let edit = Edit {
             ops: self.past().revert(revision)?,
@@ -118,8 +127,10 @@ fn to_error(error: ForwardError) -> Error {
     }
 }
 
-/// On the leader, reverts a change whose deadline has passed.
-pub(crate) async fn revert_expired(consensus: Consensus) {
+async fn watch_deadline<F: Future<Output = Option<String>>>(
+    consensus: &Consensus,
+    find_obstacle: impl Fn() -> F,
+) {
     let mut waiting = consensus.inner.state_machine.waiting();
     loop {
         let now = waiting.borrow_and_update().clone().filter(|waiting| waiting.change.guard.is_none());
@@ -139,21 +150,31 @@ pub(crate) async fn revert_expired(consensus: Consensus) {
         }
         let Some(PendingConfirmation { change, .. }) = now else { continue };
         let backoff = match consensus.status().role {
-            Role::Leader => revert(&consensus, &change).await,
+            Role::Leader => end_expired(consensus, &change, find_obstacle().await).await,
             Role::Voter | Role::Learner => RETRY_BACKOFF,
         };
         tokio::time::sleep(backoff).await;
     }
 }
 
-/// Reverts a change that nobody has confirmed. Returns the backoff until the next attempt, if one
-/// is necessary.
-async fn revert(consensus: &Consensus, change: &Unconfirmed) -> Duration {
+/// Reverts a change that nobody has confirmed, or keeps it because of an `obstacle`. Returns the
+/// backoff until the next attempt, if one is necessary.
+async fn end_expired(consensus: &Consensus, change: &Unconfirmed, obstacle: Option<String>) -> Duration {
     let Unconfirmed { revision, within_ms, .. } = change;
     let within = model::duration::format(Duration::from_millis(within_ms.unwrap_or_default()));
-    let message = format!("nobody has confirmed revision {revision} within {within}");
-    match consensus.revert_open(*revision, Action::of_cluster("POST /v1/revert", message.clone())).await {
-        Ok(()) => tracing::warn!(%revision, message, "reverted a change"),
+    let mut message = format!("nobody has confirmed revision {revision} within {within}");
+
+    let ended = if let Some(obstacle) = obstacle {
+        // An open change would block the repair, and could be reverted at any later time.
+        message = format!("{message}, but it stays: {obstacle}");
+        let action = Action::of_cluster("POST /v1/confirm", message.clone());
+        consensus.decide(ClusterChange::Confirm { revision: *revision }, action).await.map(|()| "kept")
+    } else {
+        let action = Action::of_cluster("POST /v1/revert", message.clone());
+        consensus.revert_open(*revision, action).await.map(|()| "reverted")
+    };
+    match ended {
+        Ok(verb) => tracing::warn!(%revision, message, "{verb} a change"),
         // Somebody has just confirmed or reverted the change, or the leader is not ready.
         Err(
             Error::NoQuorum

@@ -206,7 +206,7 @@ impl Plan {
         has_removed_upstream
     }
 
-    fn compile_upstream(
+    pub(crate) fn compile_upstream(
         &self,
         name: &Name,
         spec: &Arc<model::Upstream>,

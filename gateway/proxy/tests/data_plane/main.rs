@@ -10,6 +10,7 @@ mod support;
 
 mod access_log;
 mod any_of;
+mod availability;
 mod bounds;
 mod cache;
 mod canary;

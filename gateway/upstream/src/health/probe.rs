@@ -6,7 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use gateway_core::client::upload::RequestBody;
 use http::{HeaderMap, HeaderValue, Request, Response, header};
 use http_body_util::{BodyExt, Limited};
-use model::upstream::{Active, GrpcCheck, HttpCheck};
+use model::upstream::{Active, GrpcCheck, HttpCheck, Protocol};
 
 use crate::{
     attempt::{attempt, timeouts::Timeouts},
@@ -57,6 +57,25 @@ pub(super) async fn run(to: Destination<'_>, active: &Active) -> Option<Result<(
         to.upstream.suspect_address(to.target);
     }
     result
+}
+
+/// True if a target responds to `GET /`, but not like a load balancer without backends. `host` is
+/// the `Host` header, or empty for the default. The caller must limit the time.
+pub(super) async fn responds(to: Destination<'_>, host: &str) -> bool {
+    let mut request = http_request(&HttpCheck::default());
+    add_headers(request.headers_mut(), to, host);
+    // As for the requests of clients, the host of the upstream wins.
+    if let Some(of_upstream) = &to.upstream.headers {
+        of_upstream.add_to(request.headers_mut(), &to.target.authority);
+    }
+
+    let caller = Caller::gateway(&to.client.own_connection);
+    match attempt(to, &caller, Timeouts::default(), request, true).await {
+        Ok(answer) => !matches!(answer.response.status().as_u16(), 502..=504),
+        // A gRPC server may reset a request that is no call.
+        Err(failed) if failed.why == FailureKind::Reset => to.upstream.spec.protocol == Protocol::Http2,
+        Err(failed) => !failed.why.is_target_fault(),
+    }
 }
 
 /// Returns the reason of a failed attempt, or `None` if the target is not responsible for it.

@@ -86,7 +86,7 @@ async fn move_canary(
         {
             Ok(()) => {
                 wait::until_served(member).await;
-                let note = if has_failed { rollout::find_unreachable(node, route).await } else { None };
+                let note = if has_failed { rollout::find_obstacle_to_abort(node, route).await } else { None };
                 return reply::json(&CanaryStatus { note, ..status });
             }
             Err(refusal) if refusal.is_conflict() && retries > 0 => {

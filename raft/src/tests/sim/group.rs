@@ -207,7 +207,11 @@ impl Group {
         };
         let dial = Arc::new(SimDial { net: self.net.clone(), node: id, public_key, alive });
         let known = (Directory::following(&storage, announced), Addresses::default());
-        Consensus::start_over(storage, identity, dial, known, Arc::new(AdmitAll), self.settings.clone()).await
+        let settings = self.settings.clone();
+        let consensus =
+            Consensus::start_over(storage, identity, dial, known, Arc::new(AdmitAll), settings).await?;
+        tokio::spawn(consensus.clone().end_expired_changes(|| std::future::ready(None)));
+        Ok(consensus)
     }
 
     /// A random way for a process to end after its fuse has blown.

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::{
     OLD, Shop, expect_verdict, find_report, rollouts,
-    traffic::{OUTSIDER, address_of, fetch, fetch_with},
+    traffic::{Backend, OUTSIDER, address_of, fetch, fetch_with},
 };
 
 /// Makes a harmless change of `orders` with a short guard, and returns its revision.
@@ -61,15 +61,31 @@ fn a_slow_repair_of_the_outage_stays(shop: &Shop) {
     shop.wait_until_all_serve("200 slow");
 }
 
+/// Neither the guard nor the missing confirmation reverts the change.
+fn no_revert_returns_to_targets_that_are_gone(shop: &Shop, old: &Backend) {
+    let targets = &shop.document["upstreams"]["broken"];
+    let admin = shop.cluster.admin(0);
+    let changed = admin.must("PUT", "/v1/upstreams/stock?wait=all&guard=10s&confirm_within=11s", targets);
+    old.stop();
+
+    let revision = changed["revision"].as_u64().unwrap();
+    let message = expect_verdict(admin, revision, "undecided", None);
+    assert!(message.contains("in the old config, the targets of upstream stock are down"), "{message}");
+    until("the change is no longer open", || rollouts(admin)["change"].is_null().then_some(()));
+    assert_eq!(shop.revision(), revision);
+}
+
 /// Only one change can be open. So the situations take turns, and share the time for a baseline.
 #[test]
 fn a_guard_reverts_only_the_harm_that_its_change_has_caused() {
     let mut shop = Shop::form_single();
     shop.document["consumers"] = json!({"globex": {}, "acme": {}});
     shop.document["policies"]["keys"]["allow"] = json!({"consumers": ["globex", "acme"]});
+    let stock = shop.add_route("stock", json!({}));
     shop.apply();
     // The share of `acme` is below the margin for client errors.
     let consumers = [shop.send_as("globex", 40, "/private"), shop.send_as("acme", 2, "/private")];
+    let stock_traffic = shop.send(10, |proxy, user| fetch_with(proxy, user, "/stock", &[]));
     let traffic = shop.send(20, fetch);
     traffic.wait_for_responses(140);
 
@@ -77,6 +93,8 @@ fn a_guard_reverts_only_the_harm_that_its_change_has_caused() {
     one_address_reverts_nothing(&shop);
     the_lockout_of_a_small_consumer_is_reverted(&shop);
     drop(consumers);
+    no_revert_returns_to_targets_that_are_gone(&shop, &stock);
+    drop(stock_traffic);
     an_outage_is_not_blamed_on_a_header(&shop);
     a_slow_repair_of_the_outage_stays(&shop);
 }

@@ -1,0 +1,233 @@
+//! The check before each automatic step back: the targets to which clients would return must still
+//! work. They may have had no requests for a while, so their traffic does not show that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gateway::DefaultCheck;
+use model::{Config, Dependencies, Kind, Name, PolicyCatalog, Revision, Route};
+
+use crate::{cluster::member::Member, node::Node};
+
+/// The upstreams to check, each with the check that applies if it has no health check.
+type Checks = BTreeMap<Name, DefaultCheck>;
+
+/// Returns why the canary of a route must not fail, as the end of a sentence.
+pub(crate) async fn find_obstacle_to_abort(node: &Node, route: &Name) -> Option<String> {
+    let config = node.config.borrow().clone();
+    let route = &config.routes.get(route)?.spec;
+    let stable = route.upstream.as_ref()?;
+    find_down(node, &config, Checks::from([(stable.clone(), http_check(route, stable))])).await
+}
+
+/// Returns why the open change must not be reverted, as the end of a sentence.
+pub(super) async fn find_obstacle_to_revert(node: &Node, member: &Member) -> Option<String> {
+    let past = member.consensus.past();
+    let catalog = node.catalog.clone();
+    // On a blocking thread, because it reads all routes.
+    let comparing = panics::spawn_blocking(move || {
+        let open = past.history.unconfirmed()?;
+        let old = past.at(Revision(open.revision.0 - 1)).ok()?;
+        let moves = open.guard.as_ref().map(|guard| guard.moves.as_slice());
+        let checks = Revert { now: &past.config, old: &old, moves }.checks(&catalog);
+        Some((old, checks))
+    });
+    let (old, checks) = comparing.await.ok()??;
+
+    let down = find_down(node, &old, checks).await?;
+    Some(format!("in the old config, {down}"))
+}
+
+async fn find_down(node: &Node, config: &Config, checks: Checks) -> Option<String> {
+    let checking = node.with_gateway(|gateway| gateway.find_down_upstream(config.upstreams.clone(), checks));
+    let name = checking.ok()?.await?;
+    Some(format!("the targets of upstream {name} are down"))
+}
+
+/// The step from the current config back to the old one.
+struct Revert<'r> {
+    now: &'r Config,
+    old: &'r Config,
+    /// The sets of routes among which the change has moved requests. Only a guard knows them.
+    moves: Option<&'r [Vec<String>]>,
+}
+
+impl Revert<'_> {
+    /// Returns the upstreams that would get more requests of a route, or get other targets. An
+    /// upstream that is down in both configs alike is no reason to keep a change.
+    fn checks(&self, catalog: &dyn PolicyCatalog) -> Checks {
+        let mut used_now = Dependencies::new(self.now, catalog);
+        let mut used_before = Dependencies::new(self.old, catalog);
+        let mut checks = Checks::new();
+
+        for kind in [Kind::Route, Kind::TcpRoute] {
+            for name in self.old.names(kind) {
+                let route = self.old.routes.get(&name).filter(|_| kind == Kind::Route);
+                if route.is_some() && self.was_deleted_while_idle(&name) {
+                    continue;
+                }
+
+                let is_displaced = route.is_some() && self.is_displaced(&name);
+                let current = shares(self.now, &mut used_now, kind, &name);
+                for (upstream, share) in shares(self.old, &mut used_before, kind, &name) {
+                    let gets_more = is_displaced || current.get(&upstream).is_none_or(|now| share > *now);
+                    if gets_more || !self.has_same_targets(&upstream) {
+                        let check =
+                            route.map_or(DefaultCheck::Tcp, |route| http_check(&route.spec, &upstream));
+                        checks.entry(upstream).or_insert(check);
+                    }
+                }
+            }
+        }
+        checks
+    }
+
+    /// Returns the routes with which a route has exchanged requests, including itself.
+    fn moved_with(&self, route: &Name) -> Option<&Vec<String>> {
+        self.moves?.iter().find(|routes| routes.iter().any(|moved| moved == route.as_str()))
+    }
+
+    fn was_deleted_while_idle(&self, route: &Name) -> bool {
+        !self.now.routes.contains_key(route) && self.moves.is_some() && self.moved_with(route).is_none()
+    }
+
+    /// True if a new route has taken requests from this route.
+    fn is_displaced(&self, route: &Name) -> bool {
+        let is_new = |name: &str| self.now.routes.get(name).is_some() && self.old.routes.get(name).is_none();
+        self.moved_with(route).is_some_and(|routes| routes.iter().any(|name| is_new(name)))
+    }
+
+    /// True if an upstream reaches the same targets in the same way in both configs.
+    fn has_same_targets(&self, upstream: &Name) -> bool {
+        let (Some(now), Some(old)) = (self.now.upstreams.get(upstream), self.old.upstreams.get(upstream))
+        else {
+            return false;
+        };
+        now.spec.targets == old.spec.targets
+            && now.spec.tls == old.spec.tls
+            && now.spec.protocol == old.spec.protocol
+            && now.spec.health.active == old.spec.health.active
+    }
+}
+
+/// Returns the upstreams that get requests of an HTTP or TCP route, each with its share up to 1.
+fn shares(
+    config: &Config,
+    dependencies: &mut Dependencies<'_>,
+    kind: Kind,
+    name: &Name,
+) -> BTreeMap<Name, f64> {
+    let weights = weights(config, kind, name);
+    let total: f64 = weights.iter().map(|(_, weight)| f64::from(*weight)).sum();
+    let mut shares = BTreeMap::new();
+    for (upstream, weight) in weights.iter().filter(|(_, weight)| *weight > 0) {
+        *shares.entry(Name::clone(upstream)).or_insert(0.0) += f64::from(*weight) / total;
+    }
+
+    // The other upstreams, such as those of policies and steps, may be called for each request.
+    let weighted: BTreeSet<&Name> = weights.iter().map(|(upstream, _)| *upstream).collect();
+    for (kind, used) in dependencies.used_by(kind, name) {
+        if kind == Kind::Upstream && !weighted.contains(&used) {
+            shares.insert(used, 1.0);
+        }
+    }
+    shares
+}
+
+/// Returns the upstreams among which an HTTP or TCP route divides its traffic, with their weights.
+fn weights<'c>(config: &'c Config, kind: Kind, name: &Name) -> Vec<(&'c Name, u16)> {
+    if kind == Kind::TcpRoute {
+        return config
+            .tcp_routes
+            .get(name)
+            .into_iter()
+            .flat_map(|route| route.spec.weighted_upstreams())
+            .collect();
+    }
+
+    let Some(route) = config.routes.get(name).map(|entry| &entry.spec) else { return Vec::new() };
+    if let (Some(stable), Some(canary)) = (&route.upstream, &route.canary) {
+        let percent = u16::from(config.canaries.percent(name, canary));
+        return vec![(stable, 100_u16.saturating_sub(percent)), (&canary.upstream, percent)];
+    }
+    route.upstreams.iter().filter_map(|split| Some((split.upstream.as_ref()?, split.weight))).collect()
+}
+
+/// Returns a check with the host that the route sends, because a target may refuse other hosts.
+fn http_check(route: &Route, upstream: &Name) -> DefaultCheck {
+    if !route.forwards_to().any(|name| name == upstream) {
+        return DefaultCheck::Http { host: None };
+    }
+
+    let split = route.upstreams.iter().find(|split| split.upstream.as_ref() == Some(upstream));
+    let rewritten = split.and_then(|split| split.request.host.as_ref()).or(route.request.host.as_ref());
+    let exact = route.hosts.iter().find(|host| !host.starts_with('*'));
+    DefaultCheck::Http { host: rewritten.or(exact).cloned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::{Op, document};
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn put(kind: Kind, name: &str, spec: &Value) -> Op {
+        Op::Put { kind, name: Name::new(name).unwrap(), doc: document::canonical(spec) }
+    }
+
+    fn upstream(name: &str, address: &str) -> Op {
+        put(Kind::Upstream, name, &json!({"targets": [{"address": address}]}))
+    }
+
+    /// Returns the upstreams that are checked before `change` is reverted to a config with `object`.
+    fn checked(object: Op, change: Op, moves: Option<&[Vec<String>]>) -> String {
+        let login = put(Kind::Policy, "login", &json!({"type": "forward-auth", "upstream": "b"}));
+        let old = Config::default().with_ops(&[upstream("a", "a:80"), upstream("b", "b:80"), login, object]);
+        let now = old.with_ops(&[change]);
+        assert!(old.unreadable.is_empty() && now.unreadable.is_empty());
+
+        let checks = Revert { now: &now, old: &old, moves }.checks(&policies::standard());
+        checks.keys().map(Name::as_str).collect()
+    }
+
+    #[test]
+    fn only_the_upstreams_to_which_clients_would_return_are_checked() {
+        let route = |spec: Value| put(Kind::Route, "r", &spec);
+        let to = |name: &str| route(json!({"upstream": name}));
+        let tcp = |name: &str| put(Kind::TcpRoute, "r", &json!({"upstream": name}));
+        let split = |a: u16, b: u16| {
+            route(json!({"upstreams": [{"upstream": "a", "weight": a}, {"upstream": "b", "weight": b}]}))
+        };
+        let with_login = || route(json!({"upstream": "a", "policies": ["login"]}));
+        let all_on_canary = || route(json!({"upstream": "a", "canary": {"upstream": "b", "steps": [100]}}));
+
+        for (case, object, change, expected) in [
+            ("new targets", to("a"), upstream("a", "new:80"), "a"),
+            ("an unused upstream", to("a"), upstream("b", "new:80"), ""),
+            ("another upstream", to("a"), to("b"), "a"),
+            ("a TCP route", tcp("a"), tcp("b"), "a"),
+            ("new weights", split(9, 1), split(1, 9), "a"),
+            ("no weight", split(0, 1), to("b"), ""),
+            ("a new policy", to("a"), with_login(), ""),
+            ("a removed policy", with_login(), to("a"), "b"),
+            ("a new canary", to("a"), all_on_canary(), "a"),
+            ("a finished canary", all_on_canary(), to("b"), ""),
+        ] {
+            assert_eq!(checked(object, change, None), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn a_deleted_or_displaced_route_is_checked_unless_it_has_lost_no_requests() {
+        let old = || put(Kind::Route, "old", &json!({"upstream": "a"}));
+        let add = || put(Kind::Route, "new", &json!({"upstream": "b"}));
+        let delete = || Op::Delete { kind: Kind::Route, name: Name::new("old").unwrap() };
+        let moves = [vec!["old".to_owned(), "new".to_owned()]];
+
+        assert_eq!(checked(old(), delete(), None), "a");
+        assert_eq!(checked(old(), delete(), Some(&moves)), "a");
+        assert_eq!(checked(old(), delete(), Some(&[])), "");
+        assert_eq!(checked(old(), add(), Some(&moves)), "a");
+        assert_eq!(checked(old(), add(), Some(&[])), "");
+    }
+}
