@@ -14,6 +14,7 @@ pub(crate) mod metrics;
 mod needs;
 pub(crate) mod new_path;
 mod own_routes;
+mod passed_canary;
 pub(crate) mod paths;
 pub(crate) mod required;
 mod reroutes;

@@ -21,7 +21,7 @@ use crate::plan::{
     affected::{Affected, dependent_policies},
     combinations, install,
     own_routes::OwnRoutes,
-    required,
+    passed_canary, required,
     route::{PolicyKinds, generated},
     sinks::Sinks,
 };
@@ -69,6 +69,7 @@ pub fn check_applied(catalog: &Catalog, config: &Config, after: &Config, change:
             Kind::Route => {
                 let Some(entry) = after.routes.get(name) else { continue };
                 generated::check_headers(name, &entry.spec, &mut violations);
+                passed_canary::check(config, after, name, &mut violations);
                 if let Err(more) = install::compile_route(catalog, name, entry, after) {
                     violations.extend(more);
                 }

@@ -125,6 +125,9 @@ fn a_good_canary_passes_and_a_bad_one_fails_by_itself() {
     wait_for_status(&shop, "state", &json!("passed"));
     shop.wait_until_all_serve(NEW);
 
+    shop.refuses(&apply_command(&shop, json!({"upstream": "broken"})), "upstream: v2");
+    shop.must("rollout abort orders");
+
     // Another value of the field starts at the first step. A freeze does not prevent a failure.
     let begun = Instant::now();
     shop.must(&apply_command(&shop, json!({"upstream": "broken", "steps": [50, 100], "every": "1h"})));
