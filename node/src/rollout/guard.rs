@@ -204,7 +204,11 @@ impl PhaseWatch {
         }
 
         let (reason, _) = describe_symptom(worst.harm.symptom);
-        Some(Decision::End(Verdict::Reverted, Some(reason), worst.sentence.clone()))
+        let mut detail = worst.sentence.clone();
+        if reason == Reason::ClientErrors {
+            detail.push_str(". If you intend these refusals, repeat the change with `--guard off`");
+        }
+        Some(Decision::End(Verdict::Reverted, Some(reason), detail))
     }
 
     /// Ends a phase in which the change has caused no harm.

@@ -43,7 +43,7 @@ fn one_address_reverts_nothing(shop: &Shop) {
 fn the_lockout_of_a_small_consumer_is_reverted(shop: &Shop) {
     let revision = shop.open_change("policy set keys --remove allow.consumers=acme");
     let message = expect_verdict(shop.cluster.admin(0), revision, "reverted", Some("client_errors"));
-    assert!(message.contains("acme"), "{message}");
+    assert!(message.contains("acme") && message.contains("--guard off"), "{message}");
 }
 
 fn an_outage_is_not_blamed_on_a_header(shop: &Shop) {
