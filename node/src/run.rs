@@ -141,7 +141,8 @@ impl Runner {
         tracing::error!(why, "this node takes no part in the cluster any more");
         // A restart would not fix a full or broken disk, so keep serving the current config.
         let writable = async {
-            let mut writable = pin!(disk::until_writable(self.node.settings.data.clone()));
+            let node_id = self.node.member.get().map_or(model::NodeId(0), |member| member.identity.node_id);
+            let mut writable = pin!(disk::until_writable(self.node.settings.data.clone(), node_id));
             if tokio::time::timeout(WRITE_TIMEOUT, &mut writable).await.is_err() {
                 tracing::error!(
                     "the disk accepts no writes. The node still serves clients, and stops once the disk \

@@ -7,23 +7,29 @@ use std::{
     time::Duration,
 };
 
+use model::NodeId;
+
 /// The time between two attempts.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The free space that a node needs to continue: more than a journal segment reserves at once.
 const PROBE_BYTES: usize = 4 << 20;
+/// The time between the restarts of two nodes whose disks recover together.
+const TURN: Duration = Duration::from_secs(5);
+/// The number of turns. Further nodes share them.
+const TURNS: u32 = 7;
 
-/// Waits until a test file can be written.
-pub(crate) async fn until_writable(data: PathBuf) {
-    let mut ticks = tokio::time::interval(INTERVAL);
+/// Waits until a test file can be written. If that fails at first, the node then also waits for its
+/// turn: disks often recover together, and the nodes must not all close their ports at once.
+pub(crate) async fn until_writable(data: PathBuf, node: NodeId) {
+    let mut delay = Duration::ZERO;
     loop {
-        ticks.tick().await;
         let data = data.clone();
-        let probed = tokio::task::spawn_blocking(move || probe(&data)).await;
-        match probed {
-            Ok(Err(error)) => tracing::debug!(%error, "the disk does not accept writes yet"),
-            Ok(Ok(())) | Err(_) => return,
-        }
+        let Ok(Err(error)) = tokio::task::spawn_blocking(move || probe(&data)).await else { break };
+        tracing::debug!(%error, "the disk does not accept writes yet");
+        delay = TURN * (u32::try_from(node.0.saturating_sub(1)).unwrap_or_default() % TURNS);
+        tokio::time::sleep(INTERVAL).await;
     }
+    tokio::time::sleep(delay).await;
 }
 
 fn probe(data: &Path) -> io::Result<()> {
@@ -39,6 +45,23 @@ fn probe(data: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn nodes_whose_disks_recover_together_take_turns() {
+        let dir = tempfile::tempdir().unwrap();
+        let disks = [dir.path().join("1"), dir.path().join("2")];
+        let first = tokio::spawn(until_writable(disks[0].clone(), NodeId(1)));
+        let second = tokio::spawn(until_writable(disks[1].clone(), NodeId(2)));
+        // The paused clock advances only after both probes have failed.
+        tokio::time::sleep(INTERVAL / 2).await;
+        for disk in &disks {
+            fs::create_dir(disk).unwrap();
+        }
+
+        tokio::time::sleep(TURN).await;
+        assert!(first.is_finished() && !second.is_finished());
+        second.await.unwrap();
+    }
 
     #[test]
     fn a_probe_leaves_no_file_and_returns_errors() {

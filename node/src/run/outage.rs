@@ -58,7 +58,7 @@ pub(super) async fn serve_last_config(
     }
     let next = tokio::select! {
         () = shutdown_signal() => ControlFlow::Break(()),
-        () = disk::until_writable(settings.data.clone()) => ControlFlow::Continue(()),
+        () = disk::until_writable(settings.data.clone(), identity.node_id) => ControlFlow::Continue(()),
     };
     gateway.drain(settings.grace).await;
     stop.cancel();
