@@ -1,9 +1,15 @@
 //! Tracks the members, their addresses and the gossip keys as they change.
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    sync::Arc,
+    time::Duration,
+};
 
 use arc_swap::ArcSwap;
 use model::{NodeId, cluster::Cluster};
+use parking_lot::Mutex;
 use resolver::Resolver;
 use tokio::{sync::watch, time::sleep};
 
@@ -20,6 +26,8 @@ pub(super) struct Directory {
     local: SocketAddr,
     cluster: watch::Receiver<Arc<Cluster>>,
     pub(super) members: Arc<ArcSwap<Members>>,
+    /// The members whose last look-up has failed.
+    unresolved: Mutex<BTreeSet<NodeId>>,
 }
 
 impl Directory {
@@ -32,7 +40,14 @@ impl Directory {
         let members =
             Members { keyring: Keyring::new(cluster_id, &[]), version: 0, addresses: BTreeMap::new() };
         let members = Arc::new(ArcSwap::from_pointee(members));
-        Self { node_id, cluster_id: cluster_id.to_owned(), local, cluster, members }
+        Self {
+            node_id,
+            cluster_id: cluster_id.to_owned(),
+            local,
+            cluster,
+            members,
+            unresolved: Mutex::default(),
+        }
     }
 
     /// Keeps the members up to date. Never returns.
@@ -71,14 +86,30 @@ impl Directory {
     async fn keep_resolved(&self, cluster: &Cluster, id: NodeId, name: &str) {
         let is_usable = |address: &SocketAddr| address.is_ipv4() == self.local.is_ipv4();
         loop {
-            let found =
-                Resolver::system().resolve(name).await.unwrap_or_default().into_iter().find(is_usable);
+            let found = self.resolve(id, name).await.into_iter().find(is_usable);
             let mut addresses = self.members.load().addresses.clone();
             if found.is_some() && addresses.insert(id, found) != Some(found) {
                 self.publish(cluster, addresses);
             }
             sleep(LOOK_UP_INTERVAL).await;
         }
+    }
+
+    /// Returns the addresses of a member. Logs the first of a series of failures.
+    async fn resolve(&self, node: NodeId, address: &str) -> Vec<SocketAddr> {
+        let resolved = Resolver::system().resolve(address).await;
+
+        let mut unresolved = self.unresolved.lock();
+        match &resolved {
+            Err(error) if unresolved.insert(node) => {
+                tracing::warn!(%node, address, %error, "can't resolve a member's name: check the DNS");
+            }
+            Ok(_) if unresolved.remove(&node) => {
+                tracing::info!(%node, address, "a member's name can be resolved again");
+            }
+            _ => {}
+        }
+        resolved.unwrap_or_default()
     }
 
     fn publish(&self, cluster: &Cluster, addresses: BTreeMap<NodeId, Option<SocketAddr>>) {
