@@ -16,6 +16,7 @@ pub(crate) mod new_path;
 mod own_routes;
 mod passed_canary;
 pub(crate) mod paths;
+mod plain_http;
 pub(crate) mod required;
 mod reroutes;
 mod revocations;

@@ -214,15 +214,28 @@ impl Connection {
         self.handshake.get()?.client.as_deref()
     }
 
+    /// Returns the client's certificate, if it counts for this host. It does not count if only the
+    /// CA of another host has verified it.
+    pub fn certificate_for(&self, host: &str, certificates: &Certificates) -> Option<&ClientCertificate> {
+        let handshake = self.handshake.get()?;
+        let client = handshake.client.as_deref()?;
+        certificates.verifies_with(host, handshake.context).then_some(client)
+    }
+
     /// Returns all certificates that the client has sent.
     pub fn chain(&self) -> Option<&Rc<ClientChain>> {
         self.handshake.get()?.chain.as_ref()
     }
 
     /// True if the connection may carry requests for this host. Over TLS, this depends on the
-    /// certificate of the handshake, and the client's certificate must not be revoked.
+    /// certificate of the handshake, and the client's certificate must not be revoked or expired.
     pub fn may_request(&self, host: &str, certificates: &Certificates) -> bool {
         let Some(handshake) = self.handshake.get() else { return true };
+        // A resumed session is not verified again, and gets a new ticket each time.
+        if handshake.client.as_ref().is_some_and(|client| client.info.not_after_s < base::clock::unix_s()) {
+            return false;
+        }
+
         !handshake.chain.as_ref().is_some_and(|chain| certificates.is_revoked(chain))
             && certificates.may_serve(host, handshake.context)
     }
@@ -408,5 +421,26 @@ pub struct BusyGuard(Rc<Connection>);
 impl Drop for BusyGuard {
     fn drop(&mut self) {
         self.0.end_exchange();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_session_ends_with_its_client_certificate() {
+        use crate::tls::tickets::{ClientAuthContext, Tickets};
+
+        let certificates = Certificates::new(Tickets::off(), ahash::RandomState::new());
+        let made = rcgen::generate_simple_self_signed(["a.example".to_owned()]).unwrap();
+        for (not_after_s, expected) in [(u64::MAX, true), (1, false)] {
+            let mut client = Box::new(ClientCertificate::from_der(made.cert.der(), false).unwrap());
+            client.info.not_after_s = not_after_s;
+            let connection = Connection::new(([127, 0, 0, 1], 1).into(), false, 0, true);
+            let context = ClientAuthContext([1; 32]);
+            connection.set_handshake(Handshake { context, client: Some(client), chain: None });
+            assert_eq!(connection.may_request("a.example", &certificates), expected);
+        }
     }
 }

@@ -165,6 +165,13 @@ impl ErrorResponse {
         Reason::Misdirected,
         "This host needs a separate connection",
     );
+    /// The host requires a client certificate, which plain HTTP can't carry.
+    pub const MTLS_REQUIRED: Self = Self::new(
+        StatusCode::FORBIDDEN,
+        Code::Denied,
+        Reason::MtlsRequired,
+        "This host needs HTTPS with a client certificate",
+    );
     /// The budget for open requests has no memory or file descriptor left for this client.
     pub const OVER_BUDGET: Self = Self::new(
         StatusCode::SERVICE_UNAVAILABLE,

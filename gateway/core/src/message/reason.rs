@@ -83,9 +83,12 @@ reasons! {
     /// Next: Remove the header in the client.
     Expectation "expectation" "expectation" Client,
     /// The host needs another client certificate than the one of this connection, or that certificate
-    /// is revoked.
+    /// is revoked or has expired.
     /// Next: Nothing: browsers repeat the request on a new connection.
     Misdirected "misdirected" "misdirected" Client,
+    /// The host requires a client certificate, but the request has come over plain HTTP.
+    /// Next: Use HTTPS, or give the route `https_redirect`.
+    MtlsRequired "mtls_required" "denied" Client,
     /// The request has passed through such gateways eight times.
     /// Next: Look for an upstream that leads back to the gateway.
     Loop "loop" "loop" Client,

@@ -4,7 +4,7 @@ use std::sync::{Arc, LazyLock};
 
 use ::aws_lc_rs::digest;
 use base::hex;
-use model::{Name, Violation, upstream::TlsVersion};
+use model::{Name, Violation, certificate::ClientMode, upstream::TlsVersion};
 use rustls::{
     ServerConfig,
     crypto::{CryptoProvider, aws_lc_rs},
@@ -105,6 +105,8 @@ pub struct ServerCertificate {
     pub key: Arc<CertifiedKey>,
     /// The requirements for client certificates.
     pub context: ClientAuthContext,
+    /// True if a handshake without a client certificate fails.
+    pub(crate) requires_client: bool,
     /// The revocation lists, if the server requests a client certificate.
     pub(crate) lists: Option<Arc<RevocationLists>>,
     /// True if targets get the complete certificate of the client.
@@ -179,6 +181,7 @@ pub fn compile(
         not_after_s,
         key,
         context,
+        requires_client: spec.client.as_ref().is_some_and(|client| client.mode == ClientMode::Required),
         lists,
         forwards_certificate,
         config,

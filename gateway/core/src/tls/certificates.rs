@@ -147,12 +147,28 @@ impl Certificates {
     /// this host. Without this check, a client could connect with one host name and then send
     /// requests for a host that requires a client certificate.
     pub(crate) fn may_serve(&self, host: &str, context: ClientAuthContext) -> bool {
-        if self.requesting == 0 {
-            return true;
-        }
-        let Some(candidates) = self.for_host(host).or(self.defaults()) else { return true };
+        let candidates = self.mtls_candidates(host);
         candidates.iter().any(|served| served.context == context)
             || candidates.iter().all(|served| !served.requests_client_certificate())
+    }
+
+    /// True if this host verifies client certificates with these requirements.
+    pub(crate) fn verifies_with(&self, host: &str, context: ClientAuthContext) -> bool {
+        self.mtls_candidates(host).iter().any(|served| served.context == context)
+    }
+
+    /// True if every handshake for this host needs a client certificate.
+    pub fn requires_client(&self, host: &str) -> bool {
+        let candidates = self.mtls_candidates(host);
+        !candidates.is_empty() && candidates.iter().all(|served| served.requires_client)
+    }
+
+    /// Returns the certificates of a host. If no host has mTLS, it saves the lookup and returns none.
+    fn mtls_candidates(&self, host: &str) -> &[Arc<ServerCertificate>] {
+        if self.requesting == 0 {
+            return &[];
+        }
+        self.for_host(host).or(self.defaults()).unwrap_or_default()
     }
 
     /// True if a list of any server certificate revokes the client's certificate, or one of its

@@ -53,6 +53,7 @@ pub(super) fn explain(plan: &Plan, settings: &Settings, request: &ExplainRequest
     let mut explanation = plan.explain_for(request, role);
     if let Ok(mut parsed) = ParsedRequest::read(request, &plan.limits)
         && explanation.tcp_route.is_none()
+        && explanation.refused.is_none()
         && let Ok((matched, path)) = plan.find(&parsed.head(), &parsed.path, &mut Reading::default())
         && !plan.catalog.has_path(&path)
     {

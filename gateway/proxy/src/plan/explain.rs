@@ -87,6 +87,9 @@ impl Plan {
             explanation.route = Some(matched.route.name.clone());
             if matched.route.https_redirect && arrival.scheme(headers) == Scheme::Http {
                 explanation.action = Some("redirect to https with 308".to_owned());
+            } else if self.bypasses_mtls(&parsed.head(), matched) {
+                explanation.refused = Some("the host needs HTTPS with a client certificate".to_owned());
+                explanation.reason = reason(Reason::MtlsRequired);
             } else {
                 explanation.policies = self.unchecked_policies(matched, host, &path);
                 explanation.action = Some(matched.route.describe_action(role));

@@ -108,6 +108,12 @@ impl<'a> Flow<'a> {
         record.trail.set_route(&route.name, services.client.traffic.route_label(&route.name));
         let counts = &self.plan.route_counts;
         self.counted.counts = Some(counts.for_worker(self.plan, route, self.services.client.number));
+
+        if self.plan.bypasses_mtls(&wanted, matched) {
+            let client = client_address(self.services, self.connection, headers);
+            self.ending.record.trail.client = Some(client.nearest());
+            return Err(ErrorResponse::MTLS_REQUIRED.into());
+        }
         Ok((matched, path))
     }
 

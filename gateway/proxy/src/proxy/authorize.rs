@@ -80,7 +80,7 @@ impl Flow<'_> {
             arrival: self.connection.arrival(),
             id: self.id,
             client,
-            certificate: self.connection.certificate(),
+            certificate: self.connection.certificate_for(&target.host, &self.plan.certificates),
         };
         let mut exchange = Exchange::new(self.services.environment(self.plan), request, &mut self.hooks);
         (exchange.remaining, exchange.caller) = (&remaining, start.caller.map(|caller| *caller));

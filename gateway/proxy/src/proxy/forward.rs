@@ -181,7 +181,7 @@ impl Flow<'_> {
         if !is_added {
             return Err(ErrorResponse::LOOP);
         }
-        if let Some(certificate) = connection.certificate() {
+        if let Some(certificate) = connection.certificate_for(&target.host, &self.plan.certificates) {
             certificate.add_headers(headers, |name| !overrides.contains(name));
         }
         if !overrides.contains(&X_REQUEST_ID) {

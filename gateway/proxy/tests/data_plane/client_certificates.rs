@@ -200,3 +200,48 @@ async fn resumed_sessions_keep_the_client_certificate_until_the_ca_changes() {
     let (answered, kind) = ask().await;
     assert!(answered.is_none() && kind != Some(HandshakeKind::Resumed), "{answered:?} {kind:?}");
 }
+
+#[tokio::test]
+async fn plain_http_does_not_reach_a_host_that_requires_a_certificate() {
+    const CHALLENGE: &str = "/.well-known/acme-challenge/a-1";
+    let origin = Origin::with_body("hello").await;
+    let (gateway, _) = gateway_with_client_certificates(&Ca::new(), "required", &origin);
+    let ask = async |host: &str, path: &str| {
+        let headers = format!("Host: {host}\r\nX-Forwarded-Proto: https\r\nConnection: close");
+        let response = gateway.send(&format!("GET {path} HTTP/1.1\r\n{headers}\r\n\r\n")).await;
+        status(&response).to_owned()
+    };
+
+    assert_eq!(ask("secure.example", "/").await, "403");
+    assert_eq!(ask("SECURE.example.:80", "/").await, "403");
+    assert_eq!(ask("secure.example", CHALLENGE).await, "403");
+    assert_eq!(ask("open.example", "/").await, "200");
+
+    let certbot = json!({"match": [{"path": {"prefix": "/.well-known"}}], "upstream": "u"});
+    let moved = json!({"match": [{"path": {"prefix": "/moved"}}], "https_redirect": true, "upstream": "u"});
+    gateway.put(&[(Kind::Route, "certbot", certbot), (Kind::Route, "moved", moved)]).await;
+    assert_eq!(ask("secure.example", CHALLENGE).await, "200");
+    assert_eq!(ask("secure.example", "/.well-known/other").await, "403");
+    assert_eq!(ask("secure.example", "/moved").await, "308");
+}
+
+#[tokio::test]
+async fn a_certificate_counts_only_for_the_hosts_that_trust_its_ca() {
+    let ca = Ca::new();
+    let origin = Origin::with_body("hello").await;
+    let (gateway, secure) = gateway_with_client_certificates(&ca, "required", &origin);
+
+    for host in ["open.example", "unknown.example"] {
+        for (path, expected) in [("/closed", "403"), ("/", "200")] {
+            let config = client_config_with_certificate(&secure, ca.sign(&["acme.example"]));
+            let mut stream = connect(gateway.tls(), "secure.example", config).await.unwrap();
+            let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+            stream.write_all(request.as_bytes()).await.unwrap();
+
+            let mut response = String::new();
+            with_timeout(stream.read_to_string(&mut response)).await.unwrap();
+            assert_eq!(status(&response), expected, "{host}{path}");
+        }
+        assert_eq!(header(&origin.last().head, "x-client-cert-subject"), None);
+    }
+}
