@@ -55,6 +55,7 @@ pub use upstream::{
 pub use gateway::{ConnectionCounts, Gateway, Installed, trial};
 pub use plan::{
     Plan,
+    certificates::certificate_warnings,
     check::{check, check_applied},
     sinks::Webhook,
 };

@@ -2,6 +2,7 @@
 //! Plan.
 
 mod affected;
+pub(crate) mod certificates;
 pub(crate) mod check;
 mod combinations;
 pub(crate) mod compose;

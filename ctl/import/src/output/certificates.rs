@@ -25,6 +25,8 @@ fn is_public(name: &str) -> bool {
 #[derive(Debug)]
 pub(super) struct Certificate {
     preferred_name: String,
+    /// The path of its chain. Empty if it must be ordered.
+    chain: String,
     /// The options that store its files. Empty if it must be ordered.
     files: String,
     /// True if it came from an ACME authority.
@@ -54,7 +56,14 @@ impl Output {
         }
         let is_acme = chain.split('/').any(|folder| ACME_FOLDERS.contains(&folder.trim_start_matches('.')));
         let (preferred_name, hosts, position) = (preferred_name.to_owned(), hosts.to_vec(), position.clone());
-        self.certificates.push(Certificate { preferred_name, files, is_acme, hosts, position });
+        self.certificates.push(Certificate {
+            preferred_name,
+            chain: chain.to_owned(),
+            files,
+            is_acme,
+            hosts,
+            position,
+        });
     }
 
     /// Adds a certificate that the old gateway ordered by itself.
@@ -66,7 +75,14 @@ impl Output {
             if !self.certificates.iter().any(|known| known.files.is_empty() && known.hosts == hosts) {
                 let preferred_name = hosts.first().cloned().unwrap_or_default();
                 let (files, position) = (String::new(), position.clone());
-                self.certificates.push(Certificate { preferred_name, files, is_acme: true, hosts, position });
+                self.certificates.push(Certificate {
+                    preferred_name,
+                    chain: String::new(),
+                    files,
+                    is_acme: true,
+                    hosts,
+                    position,
+                });
             }
         }
     }
@@ -78,9 +94,26 @@ impl Output {
         self.report_step(position, text);
     }
 
+    /// Limits certificates to the hosts of their servers, if they share their files but not their client
+    /// CA. Otherwise each would serve all names in the file.
+    fn separate_shared_files(&mut self) {
+        let chains: Vec<String> = self.certificates.iter().map(|known| known.chain.clone()).collect();
+        for certificate in self.certificates.iter_mut().filter(|known| !known.chain.is_empty()) {
+            if chains.iter().filter(|chain| **chain == certificate.chain).count() == 1 {
+                continue;
+            }
+            for name in &certificate.hosts {
+                if host::is_valid(name) && name.parse::<IpAddr>().is_err() {
+                    certificate.files.push_str(&format!(" --host {}", text::shell(name)));
+                }
+            }
+        }
+    }
+
     /// Adds the commands for all certificates to the script.
     pub(super) fn write_certificates(&mut self) {
-        for Certificate { preferred_name, files, is_acme, mut hosts, position } in
+        self.separate_shared_files();
+        for Certificate { preferred_name, files, is_acme, mut hosts, position, .. } in
             std::mem::take(&mut self.certificates)
         {
             let name = self.certificate_name(&preferred_name);

@@ -60,3 +60,17 @@ plugins: [{name: acme, config: {domains: [a.example, '*.b.example']}}]";
     assert!(commands(&imported)[0].starts_with("gwctl certificate add a.example --acme --host a.example ||"));
     assert!(reports(&imported, "`gwctl certificate add b.example --acme --host '*.b.example'`"));
 }
+
+#[test]
+fn servers_that_share_a_certificate_keep_their_own_mtls() {
+    let shared =
+        "listen 443 ssl; ssl_certificate c.pem; ssl_certificate_key k.pem; location / { return 204; }";
+    let text = format!(
+        "server {{ server_name a.example; {shared} }}
+         server {{ server_name b.example; {shared} ssl_verify_client on; ssl_client_certificate ca.pem; }}"
+    );
+    let imported = import::nginx("n", &text, &|_: &str| Vec::new(), &Options::default()).unwrap();
+    let commands = commands(&imported);
+    assert!(commands[0].ends_with("k.pem --host a.example"), "{commands:?}");
+    assert!(commands[1].ends_with("ca.pem --host b.example"), "{commands:?}");
+}

@@ -1,6 +1,9 @@
 //! Client certificates: how they are verified, and how targets learn about them.
 
-use std::sync::{Arc, Weak};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Weak},
+};
 
 use ::aws_lc_rs::digest;
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -79,6 +82,12 @@ impl ClientVerification {
 /// Returns the properties of the revocation lists in these settings, or nothing if they are invalid.
 pub fn describe_crls(spec: &ClientAuth) -> Vec<CrlInfo> {
     ClientVerification::compile(spec).map(|client| client.verifier.lists.info.clone()).unwrap_or_default()
+}
+
+/// Returns the CAs of these settings in DER format, or nothing if they are invalid.
+pub fn authorities(spec: &ClientAuth) -> BTreeSet<Vec<u8>> {
+    let authorities = certificates(&spec.ca, ROOTS_MAX).unwrap_or_default();
+    authorities.iter().map(|der| der.to_vec()).collect()
 }
 
 fn hash(prefix: &[u8], text: &str) -> ClientAuthContext {

@@ -19,7 +19,7 @@ use upstream::{
 
 use crate::plan::{
     affected::{Affected, dependent_policies},
-    combinations, install,
+    certificates, combinations, install,
     own_routes::OwnRoutes,
     passed_canary, required,
     route::{PolicyKinds, generated},
@@ -74,7 +74,6 @@ pub fn check_applied(catalog: &Catalog, config: &Config, after: &Config, change:
                     violations.extend(more);
                 }
             }
-            Kind::Certificate => check_certificate(after, name, &mut violations),
             Kind::Registry => check_registry(after, name, &mut violations),
             Kind::TcpRoute => {
                 if let Some(entry) = after.tcp_routes.get(name) {
@@ -88,7 +87,7 @@ pub fn check_applied(catalog: &Catalog, config: &Config, after: &Config, change:
                 }
             }
             // Checked below, with the routes that they concern.
-            Kind::Requirement => {}
+            Kind::Requirement | Kind::Certificate => {}
             Kind::Sink | Kind::Secret => has_changed_sinks = true,
             Kind::Consumer
             | Kind::Key
@@ -108,19 +107,12 @@ pub fn check_applied(catalog: &Catalog, config: &Config, after: &Config, change:
     check_users_of_secrets(catalog, after, change, &mut violations);
     check_routes_of_policies(catalog, config, after, change, &mut violations);
     let affected = Affected::new(PolicyKinds { catalog, config: after }, &change.ops, None);
+    certificates::check(config, &affected, change, &mut violations);
     combinations::check(config, &affected, &mut violations);
     let mut violations = violations.into_vec();
     violations.sort();
     violations.dedup();
     violations
-}
-
-fn check_certificate(after: &Config, name: &Name, violations: &mut Violations) {
-    if let Some(entry) = after.certificates.get(name)
-        && let Err(more) = tls::certificate::compile(name, &entry.spec, &tls::tickets::Tickets::off())
-    {
-        violations.extend(more);
-    }
 }
 
 fn check_registry(after: &Config, name: &Name, violations: &mut Violations) {

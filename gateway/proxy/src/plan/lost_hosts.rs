@@ -25,7 +25,7 @@ impl Plan {
 }
 
 /// True if `pattern` is this host, or a wildcard above it.
-fn includes(pattern: &str, host: &str) -> bool {
+pub(super) fn includes(pattern: &str, host: &str) -> bool {
     pattern == host || pattern.strip_prefix('*').is_some_and(|suffix| host.ends_with(suffix))
 }
 

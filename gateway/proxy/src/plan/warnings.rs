@@ -36,6 +36,7 @@ impl Plan {
         warnings.extend(needs::missing_facts(&affected, self).into_iter().take(ROUTES_MAX));
         warnings.extend(needs::missing_http2(&affected, ops).into_iter().take(ROUTES_MAX));
         warnings.extend(shared_limits::warnings(&affected, &changed).into_iter().take(ROUTES_MAX));
+        warnings.extend(super::certificates::wider_routes(&affected).into_iter().take(ROUTES_MAX));
         let routed = LazyCell::new(|| self.with_routes_of(after));
         // Only a policy that changes messages can offer operations.
         let transforms =

@@ -33,6 +33,13 @@ pub(super) async fn bypasses(node: &Node, config: &Config, ops: Vec<Op>) -> Vec<
     warnings
 }
 
+/// Returns the warnings about the certificates that these operations change in the config `before`.
+pub(super) fn certificates(node: &Node, before: &Config, ops: &[Op]) -> Vec<String> {
+    let mut warnings = gateway::certificate_warnings(&node.catalog, before, ops);
+    warnings.truncate(WARNINGS_MAX);
+    warnings
+}
+
 /// Returns a warning for each controller with routes that these operations turn off. `before` is the
 /// config without the operations.
 pub(super) fn deleted_routes(before: &Config, ops: &[Op]) -> Vec<String> {

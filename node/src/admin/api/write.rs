@@ -199,7 +199,9 @@ async fn propose(
         Box::pin(guard::prepare(node, member, call, &edit.ops, extra.extend(options.timeout))).await?;
     let has_guard = guard.is_some();
     let mut warnings = warnings::missing_listeners(&node.settings, &edit.ops);
-    warnings.extend(warnings::deleted_routes(&member.consensus.config().borrow(), &edit.ops));
+    let before = member.consensus.config().borrow().clone();
+    warnings.extend(warnings::deleted_routes(&before, &edit.ops));
+    warnings.extend(warnings::certificates(node, &before, &edit.ops));
     if call.action.request != SERVE_REQUEST {
         warnings.extend(node.served.lock().overwrite_warning(&edit.ops));
     }

@@ -1,0 +1,249 @@
+//! Finds the ways in which a change lets clients get around mTLS.
+
+use std::collections::BTreeSet;
+
+use gateway_core::tls::client::authorities;
+use model::{Config, Name, Op, Route, Violation, objects::Diff};
+use policy::{Stage, credential_source::CredentialSource};
+
+use super::{
+    changes_own_certificate,
+    hosts::{DEFAULT_HOST, HostCertificate, Hosts, names_host},
+};
+use crate::plan::{affected::Affected, route::PolicyKinds};
+
+/// The problems that a change adds. Older problems block no change, such as a renewal.
+#[derive(Default)]
+pub(super) struct Findings {
+    pub(super) refusals: Vec<Violation>,
+    pub(super) warnings: Vec<String>,
+}
+
+impl Findings {
+    fn add(&mut self, is_refused: bool, path: String, message: String) {
+        if is_refused {
+            self.refusals.push(Violation { path, message });
+        } else {
+            self.warnings.push(message);
+        }
+    }
+}
+
+/// The config before or after a change.
+struct Side<'a, 'c> {
+    config: &'c Config,
+    policies: &'a Affected<'c>,
+    hosts: Hosts<'c>,
+}
+
+/// Compares the config `before` with the result of `ops`.
+pub(super) fn review(before: &Config, affected: &Affected<'_>, ops: &[Op]) -> Findings {
+    let mut findings = Findings::default();
+    let changes_certificate = changes_own_certificate(ops);
+    if !changes_certificate && (affected.routes.is_empty() || !has_mtls(affected.kinds.config)) {
+        return findings;
+    }
+
+    let old_policies =
+        Affected::new(PolicyKinds { catalog: affected.kinds.catalog, config: before }, &[], None);
+    let old = Side::new(&old_policies);
+    let new = Side::new(affected);
+    let is_rotation = rotates_ca(before, new.config);
+
+    let mut routes: Vec<&Name> = affected.routes.iter().map(|(name, _)| *name).collect();
+    if changes_certificate {
+        find_conflicts(&old, &new, is_rotation, &mut findings);
+        find_losses(&old, &new, &mut findings);
+        if has_mtls(new.config) {
+            routes = new.config.routes.keys().collect();
+        }
+    }
+
+    for route in routes {
+        let trusted = new.trusted_by(route);
+        if trusted.len() > old.trusted_by(route).len().max(1) {
+            let message = format!(
+                "route {route} checks client certificates, but the certificates {} and {} of its hosts \
+                 differ in client.ca, so each CA can issue the names of the other. Limit the route's hosts, \
+                 or give both certificates the same CAs",
+                trusted[0].name, trusted[1].name
+            );
+            findings.add(!is_rotation, format!("routes.{route}.hosts"), message);
+        }
+        if changes_certificate && old.describe_wider_route(route).is_none() {
+            findings.warnings.extend(new.describe_wider_route(route));
+        }
+    }
+    findings
+}
+
+/// Returns a warning for each affected route that relies on the mTLS of a host, but takes more hosts.
+pub(in crate::plan) fn wider_routes(affected: &Affected<'_>) -> Vec<String> {
+    if affected.routes.is_empty() || !has_mtls(affected.kinds.config) {
+        return Vec::new();
+    }
+
+    let side = Side::new(affected);
+    affected.routes.iter().filter_map(|(name, _)| side.describe_wider_route(name)).collect()
+}
+
+fn has_mtls(config: &Config) -> bool {
+    config.certificates.values().any(|entry| entry.spec.client.is_some())
+}
+
+/// True if a certificate changes its client CAs, and keeps one of them. Certificates are written one
+/// at a time, so they must be allowed to differ during the rotation of a CA.
+fn rotates_ca(before: &Config, after: &Config) -> bool {
+    before.certificates.diff(&after.certificates).any(|diff| {
+        let Diff::Put(_, Some(old), new) = diff else { return false };
+        let old = old.spec.client.as_ref().map(authorities).unwrap_or_default();
+        let new = new.spec.client.as_ref().map(authorities).unwrap_or_default();
+        old != new && !old.is_disjoint(&new)
+    })
+}
+
+/// Finds certificates of one host whose settings differ. Clients can choose among them.
+fn find_conflicts(old: &Side<'_, '_>, new: &Side<'_, '_>, is_rotation: bool, findings: &mut Findings) {
+    let mut reported = BTreeSet::new();
+    for (host, candidates) in &new.hosts.by_host {
+        let earlier = |name: &Name| old.hosts.by_host.get(host)?.iter().find(|one| one.name == name);
+        for one in candidates {
+            if earlier(one.name).is_some_and(|earlier| differing_field(earlier, one).is_none()) {
+                continue;
+            }
+
+            for other in candidates {
+                let Some(field) = differing_field(one, other) else { continue };
+                if !reported.insert([one.name, other.name]) {
+                    continue;
+                }
+
+                let is_refused = field == "client" || (field == "client.ca" && !is_rotation);
+                let message = format!(
+                    "certificates {0} and {1} both serve host {host}, but differ in {field}, and clients can \
+                     get either. Give both the same {field}, or other hosts, or delete one first. To renew \
+                     {1}: gwctl certificate set {1} --chain FILE --key FILE",
+                    one.name, other.name
+                );
+                findings.add(is_refused, format!("certificates.{}.{field}", one.name), message);
+            }
+        }
+    }
+}
+
+/// Returns the most important setting in which two certificates differ.
+fn differing_field(one: &HostCertificate<'_>, other: &HostCertificate<'_>) -> Option<&'static str> {
+    let forwards =
+        |it: &HostCertificate<'_>| it.spec.client.as_ref().map(|client| client.forward_certificate);
+    if one.mode != other.mode {
+        Some("client")
+    } else if one.authorities != other.authorities {
+        Some("client.ca")
+    } else if forwards(one) != forwards(other) {
+        Some("client.forward_certificate")
+    } else if one.spec.min_version != other.spec.min_version {
+        Some("min_version")
+    } else {
+        None
+    }
+}
+
+/// Finds the hosts that no longer require a client certificate of their CAs. The loss is refused if
+/// it is a side effect, and opens a route.
+fn find_losses(old: &Side<'_, '_>, new: &Side<'_, '_>, findings: &mut Findings) {
+    let mut hosts: BTreeSet<&String> = old.hosts.by_host.keys().chain(new.hosts.by_host.keys()).collect();
+    hosts.extend(new.config.routes.values().flat_map(|route| &route.spec.hosts));
+
+    for host in hosts {
+        let Some(former) = old.hosts.requiring(host) else { continue };
+        let name = former.name;
+        if let Some(next) = new.hosts.requiring(host) {
+            if next.name != name && !next.authorities.is_subset(&former.authorities) {
+                let next = next.name;
+                findings
+                    .warnings
+                    .push(format!("host {host} now trusts client.ca of certificate {next}, not of {name}"));
+            }
+            continue;
+        }
+
+        let successors = new.hosts.candidates(host);
+        let is_deleted = successors.is_empty() && !new.config.certificates.contains_key(name);
+        let is_explicit = is_deleted || successors.iter().any(|next| next.name == name);
+        let opened = new.config.routes.iter().find(|(_, route)| {
+            names_host(&route.spec, host) || (route.spec.hosts.is_empty() && !successors.is_empty())
+        });
+        let Some((route, _)) = opened.filter(|_| !is_explicit) else {
+            findings
+                .warnings
+                .push(format!("host {host} loses mTLS: it no longer requires a client certificate"));
+            continue;
+        };
+
+        let cause = match successors.first() {
+            Some(next) => format!("it would get certificate {0}. Give {0} the same --client-ca", next.name),
+            None => "no certificate would cover it. Keep the host, or take it off the route".to_owned(),
+        };
+        let message = format!(
+            "host {host} of route {route} would lose the mTLS of certificate {name}, because {cause}. To end \
+             mTLS, change the certificate that serves the host: gwctl certificate set NAME --remove client"
+        );
+        findings.add(true, format!("certificates.{name}.client"), message);
+    }
+}
+
+impl<'a, 'c> Side<'a, 'c> {
+    fn new(policies: &'a Affected<'c>) -> Self {
+        let config = policies.kinds.config;
+        Self { config, policies, hosts: Hosts::new(config) }
+    }
+
+    /// Returns the policies that authenticate the requests of a route.
+    fn authenticators(&self, route: &'c Route) -> Vec<&'c Name> {
+        let names = self.config.all_policies_of(route);
+        names.filter(|name| self.policies.kinds.enforcing_stage(name) == Some(Stage::Authenticate)).collect()
+    }
+
+    /// Returns one certificate for each set of CAs whose clients the policies of a route accept.
+    fn trusted_by(&self, route: &Name) -> Vec<&HostCertificate<'c>> {
+        let Some(entry) = self.config.routes.get(route) else { return Vec::new() };
+        let mut policies =
+            self.authenticators(&entry.spec).into_iter().filter_map(|name| self.policies.policy(name));
+        if !policies.any(|policy| policy.declaration().credentials.contains(&CredentialSource::Certificate)) {
+            return Vec::new();
+        }
+
+        let mut trusted: Vec<&HostCertificate<'c>> = Vec::new();
+        for host in self.hosts.of_route(&entry.spec) {
+            for one in self.hosts.candidates(host) {
+                if one.mode.is_some() && trusted.iter().all(|known| known.authorities != one.authorities) {
+                    trusted.push(one);
+                }
+            }
+        }
+        trusted
+    }
+
+    /// Describes a route without authentication that serves a host with mTLS, but also takes the hosts
+    /// that have no certificate. A host that other routes name does not count.
+    fn describe_wider_route(&self, name: &Name) -> Option<String> {
+        let route = &*self.config.routes.get(name)?.spec;
+        if route.redirect.is_some() || !self.authenticators(route).is_empty() {
+            return None;
+        }
+        let hosts = self.hosts.of_route(route);
+        if !hosts.contains(DEFAULT_HOST) || self.hosts.requiring(DEFAULT_HOST).is_some() {
+            return None;
+        }
+
+        let lists = |route: &Route, host: &str| route.hosts.iter().any(|own| own == host);
+        let mut protected = hosts.into_iter().filter(|host| self.hosts.requiring(host).is_some());
+        let host = protected.find(|host| {
+            lists(route, host) || !self.config.routes.values().any(|other| lists(&other.spec, host))
+        })?;
+        Some(format!(
+            "host {host} requires a client certificate, but its route {name} also takes host names without \
+             mTLS. Give the route exact hosts, or a policy of type client-certificate"
+        ))
+    }
+}

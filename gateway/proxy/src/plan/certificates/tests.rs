@@ -1,0 +1,168 @@
+use model::{Name, document};
+use serde_json::{Value, json};
+
+use super::*;
+use crate::Plan;
+
+fn put(kind: Kind, name: &str, spec: &Value) -> Op {
+    Op::Put { kind, name: Name::new(name).unwrap(), doc: document::canonical(spec) }
+}
+
+fn delete(name: &str) -> Op {
+    Op::Delete { kind: Kind::Certificate, name: Name::new(name).unwrap() }
+}
+
+fn new_ca() -> String {
+    rcgen::generate_simple_self_signed(Vec::new()).unwrap().cert.pem()
+}
+
+fn certificate(name: &str, host: &str, fields: &Value) -> Op {
+    let made = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
+    let mut spec = fields.clone();
+    spec["chain"] = made.cert.pem().into();
+    spec["key"] = made.signing_key.serialize_pem().into();
+    put(Kind::Certificate, name, &spec)
+}
+
+fn mtls(ca: &str) -> Value {
+    json!({"client": {"ca": ca}})
+}
+
+fn route(hosts: &[&str], policies: &[&str]) -> Op {
+    put(Kind::Route, "r", &json!({"hosts": hosts, "policies": policies, "respond": {"status": 200}}))
+}
+
+enum Outcome {
+    Quiet,
+    Warned(&'static str),
+    Refused(&'static str),
+}
+use Outcome::{Quiet, Refused, Warned};
+
+/// Checks the outcome of a change, and returns the config with it.
+#[track_caller]
+fn expect(config: &Config, op: Op, outcome: Outcome) -> Config {
+    let catalog = policies::standard();
+    let change = Change { base: config.revision, ops: vec![op] };
+    let refusals: String = crate::check(&catalog, config, &change).iter().map(ToString::to_string).collect();
+    let warnings = certificate_warnings(&catalog, config, &change.ops).concat();
+    let is_met = match outcome {
+        Quiet => refusals.is_empty() && warnings.is_empty(),
+        Warned(text) => refusals.is_empty() && warnings.contains(text),
+        Refused(text) => refusals.contains(text),
+    };
+    assert!(is_met, "refusals: {refusals}\nwarnings: {warnings}");
+    config.with_ops(&change.ops)
+}
+
+#[test]
+fn the_certificates_of_a_host_must_agree_about_clients() {
+    let ca = new_ca();
+    let config = Config::default().with_ops(&[certificate("api", "a.example", &mtls(&ca))]);
+    let second = |fields: Value| certificate("next", "a.example", &fields);
+
+    expect(&config, second(mtls(&format!("{ca}\n"))), Quiet);
+    expect(&config, second(mtls(&new_ca())), Refused("differ in client.ca"));
+    expect(&config, second(json!({"client": {"ca": ca, "mode": "optional"}})), Refused("differ in client"));
+    expect(&config, second(json!({"client": {"ca": ca}, "min_version": "1.3"})), Warned("min_version"));
+    expect(&config, certificate("k8s.p.a", "a.example", &json!({})), Quiet);
+
+    // A stored conflict blocks neither a renewal nor its repair.
+    let stored = expect(&config, second(json!({})), Refused("differ in client"));
+    expect(&stored, second(json!({})), Quiet);
+    expect(&stored, second(mtls(&ca)), Quiet);
+}
+
+#[test]
+fn a_host_loses_mtls_only_by_an_explicit_change() {
+    let ca = new_ca();
+    let open = json!({});
+    let lost = "host a.example of route r would lose the mTLS";
+    let routed = Config::default().with_ops(&[route(&["a.example"], &[])]);
+
+    for (host, default) in [("*.example", false), ("other.test", true)] {
+        let wide = certificate("wide", host, &json!({"default": default, "client": {"ca": ca}}));
+        let config = expect(&routed, wide, Quiet);
+        expect(&config, certificate("api", "a.example", &open), Refused(lost));
+        expect(&config, certificate("api", "a.example", &mtls(&new_ca())), Warned("now trusts"));
+        expect(&config, certificate("www", "unrouted.example", &open), Warned("loses mTLS"));
+
+        let config = expect(&config, certificate("api", "a.example", &mtls(&ca)), Quiet);
+        expect(&config, certificate("api", "a.example", &open), Warned("loses mTLS"));
+    }
+
+    let config = expect(&routed, certificate("api", "a.example", &mtls(&ca)), Quiet);
+    expect(&config, certificate("api", "b.example", &mtls(&ca)), Refused(lost));
+    expect(&config, delete("api"), Warned("loses mTLS"));
+    let config = expect(&config, certificate("wide", "*.example", &open), Quiet);
+    expect(&config, delete("api"), Refused(lost));
+}
+
+#[test]
+fn the_checks_and_the_data_plane_agree_about_the_hosts_with_mtls() {
+    let ca = new_ca();
+    let mut config = Config::default();
+    for op in [
+        certificate("wide", "*.example", &mtls(&ca)),
+        certificate("www", "www.example", &json!({})),
+        certificate("k8s.p.a", "a.example", &json!({})),
+        certificate("k8s.p.b", "*.test", &json!({"default": true})),
+        certificate("rest", "rest.example", &json!({"default": true, "client": {"ca": ca}})),
+    ] {
+        config = config.with_ops(&[op]);
+        let plan = Plan::empty().install(&config).unwrap();
+        let hosts = hosts::Hosts::new(&config);
+        for host in ["a.example", "www.example", "b.a.example", "example", "a.test", ""] {
+            assert_eq!(hosts.requiring(host).is_some(), plan.certificates.requires_client(host), "{host}");
+        }
+    }
+}
+
+#[test]
+fn a_route_that_checks_client_certificates_trusts_one_set_of_cas() {
+    let mixed = "each CA can issue the names of the other";
+    let devices = certificate("devices", "devices.example", &mtls(&new_ca()));
+    let config = Config::default().with_ops(&[
+        certificate("api", "a.example", &mtls(&new_ca())),
+        put(Kind::Policy, "partners", &json!({"type": "client-certificate"})),
+        put(Kind::Policy, "either", &json!({"type": "any-of", "policies": ["partners"]})),
+    ]);
+    let with_devices = expect(&config, devices.clone(), Quiet);
+    expect(&with_devices, route(&["a.example"], &["partners"]), Quiet);
+
+    for hosts in [&[][..], &["*.example"], &["a.example", "devices.example"]] {
+        for policy in ["partners", "either"] {
+            expect(&with_devices, route(hosts, &[policy]), Refused(mixed));
+            let with_route = expect(&config, route(hosts, &[policy]), Quiet);
+            let stored = expect(&with_route, devices.clone(), Refused(mixed));
+            expect(&stored, certificate("www", "www.example", &json!({})), Quiet);
+        }
+    }
+}
+
+#[test]
+fn a_ca_can_be_rotated_one_certificate_at_a_time() {
+    let old = new_ca();
+    let new = new_ca();
+    let mut config = Config::default().with_ops(&[
+        certificate("rsa", "a.example", &mtls(&old)),
+        certificate("ecdsa", "a.example", &mtls(&old)),
+        put(Kind::Policy, "partners", &json!({"type": "client-certificate"})),
+        route(&[], &["partners"]),
+    ]);
+    for ca in [format!("{old}{new}"), new] {
+        config = expect(&config, certificate("rsa", "a.example", &mtls(&ca)), Warned("differ in client.ca"));
+        config = expect(&config, certificate("ecdsa", "a.example", &mtls(&ca)), Quiet);
+    }
+}
+
+#[test]
+fn a_route_with_more_hosts_than_its_mtls_gets_a_warning() {
+    let warning = "route r also takes host names without mTLS";
+    for hosts in [&[][..], &["*.example"]] {
+        let ops = [route(hosts, &[])];
+        let api = certificate("api", "*.example", &mtls(&new_ca()));
+        let config = expect(&Config::default().with_ops(&ops), api, Warned(warning));
+        assert!(Plan::empty().warnings(&config, &ops).concat().contains(warning));
+    }
+}
