@@ -89,8 +89,8 @@ fn only_denies_more(mut old: Policy, mut new: Policy) -> bool {
     old == new && !new.is_shadow() && !after.is_empty() && !adds_secret && is_subset(&before, &after)
 }
 
-/// True if only the revocation lists change, and are not removed. The serial numbers are not compared,
-/// so an older list of the CA passes too.
+/// True if only the revocation lists change, and are not removed. The checks of the data plane
+/// refuse an older or missing list.
 fn only_sets_lists(old: &Certificate, mut new: Certificate) -> bool {
     let (Some(before), Some(after)) = (&old.client, &mut new.client) else { return false };
     let has_lists = !after.crl.is_empty();

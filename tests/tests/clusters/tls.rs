@@ -276,6 +276,9 @@ fn a_revoked_client_certificate_fails_on_all_nodes() {
     assert!(!passes(&served, 0, "lost") && !passes(&served, 1, "lost"));
 
     until("both nodes are ready", || (0..2).all(|at| served.cluster.admin(at).is_ready()).then_some(()));
+    let older = gwctl.run(&set(&format!("--client-crl {dir}/old.crl")));
+    assert!(older.code != 0 && older.err.contains("would undo revocations"), "{older:?}");
+    gwctl.must(&set("--no-client-crl"));
     gwctl.must(&set(&format!("--client-crl {dir}/old.crl")));
     assert!(!passes(&served, 0, "lost") && passes(&served, 0, "good"));
     until("doctor reports the expired list", || {
@@ -292,4 +295,7 @@ fn a_revoked_client_certificate_fails_on_all_nodes() {
     }
     gwctl.must(&set("--no-client-crl"));
     assert!(passes(&served, 1, "lost"));
+
+    let ended = gwctl.run(&set("--remove client"));
+    assert!(ended.code == 0 && format!("{ended:?}").contains("loses mTLS"), "{ended:?}");
 }

@@ -84,6 +84,18 @@ pub fn describe_crls(spec: &ClientAuth) -> Vec<CrlInfo> {
     ClientVerification::compile(spec).map(|client| client.verifier.lists.info.clone()).unwrap_or_default()
 }
 
+/// Returns a revocation list of `old` whose clients would be accepted again, if only the `remaining`
+/// settings were left. Invalid settings are ignored.
+pub fn find_lost_crl(old: &ClientAuth, remaining: &[&ClientAuth]) -> Option<CrlInfo> {
+    let old = ClientVerification::compile(old).ok()?;
+    let remaining: Vec<_> =
+        remaining.iter().filter_map(|spec| ClientVerification::compile(spec).ok()).collect();
+
+    let lists: Vec<_> = remaining.iter().map(|client| &*client.verifier.lists).collect();
+    let trusted: Vec<_> = remaining.iter().flat_map(|client| client.verifier.trusted.single.iter()).collect();
+    old.verifier.lists.find_lost(&lists, &trusted).cloned()
+}
+
 /// Returns the CAs of these settings in DER format, or nothing if they are invalid.
 pub fn authorities(spec: &ClientAuth) -> BTreeSet<Vec<u8>> {
     let authorities = certificates(&spec.ca, ROOTS_MAX).unwrap_or_default();

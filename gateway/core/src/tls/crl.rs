@@ -17,7 +17,10 @@ use rustls::{RootCertStore, server::WebPkiClientVerifier};
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, pem::PemObject};
 use serde::Serialize;
 use x509_parser::{
-    oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_X509_EXT_DELTA_CRL_INDICATOR},
+    num_bigint::BigUint,
+    oid_registry::{
+        OID_PKCS1_SHA1WITHRSA, OID_X509_EXT_DELTA_CRL_INDICATOR, OID_X509_EXT_ISSUER_DISTRIBUTION_POINT,
+    },
     prelude::{CertificateRevocationList, FromDer, X509Certificate},
     time::ASN1Time,
 };
@@ -66,9 +69,39 @@ struct Authority {
     /// The subject in DER format.
     name: Vec<u8>,
     key: Vec<u8>,
+    /// The name of the CA that has signed this one, in DER format.
+    parent: Vec<u8>,
+    lists: Vec<ListVersion>,
     /// True if the CA itself is revoked, and with it all its certificates.
     is_revoked: bool,
     serials: HashSet<Box<[u8]>>,
+}
+
+/// The fields that order the lists of one CA.
+#[derive(Debug)]
+struct ListVersion {
+    /// The issuing distribution point, if the CA partitions its lists (RFC 5280, section 5.2.5).
+    scope: Option<Vec<u8>>,
+    number: Option<BigUint>,
+    info: CrlInfo,
+}
+
+impl ListVersion {
+    /// True if this list covers the certificates of `old`, and is not older.
+    fn supersedes(&self, old: &Self) -> bool {
+        if self.scope.is_some() && self.scope != old.scope {
+            return false;
+        }
+
+        let by_time = self.info.this_update_s.cmp(&old.info.this_update_s);
+        let by_number = match (&self.number, &old.number) {
+            (Some(new), Some(old)) => new.cmp(old),
+            _ => by_time,
+        };
+        // Two lists without a number can be from the same second.
+        let by_size = self.info.revoked.cmp(&old.info.revoked);
+        by_time.is_ge() && by_number.then(by_time).then(by_size).is_ge()
+    }
 }
 
 /// A certificate, with the fields by which a list names it.
@@ -140,6 +173,13 @@ impl Issued {
 }
 
 impl Authority {
+    /// True if the clients of this CA can have a chain to the trusted certificate.
+    fn chains_to(&self, trusted: &[u8]) -> bool {
+        let Ok((_, trusted)) = X509Certificate::from_der(trusted) else { return false };
+        let is_parent = self.parent != self.name && *self.parent == *trusted.subject().as_raw();
+        is_parent || *self.key == *trusted.public_key().subject_public_key.data
+    }
+
     /// True if the CA has made this signature, with an algorithm that handshakes accept.
     fn has_signed(&self, message: &[u8], signature: &[u8]) -> bool {
         let mut algorithms = PROVIDER.signature_verification_algorithms.all.iter();
@@ -200,7 +240,15 @@ impl RevocationLists {
         }
         let name = certificate.subject().as_raw().to_vec();
         let key = certificate.public_key().subject_public_key.data.to_vec();
-        self.authorities.push(Authority { name, key, is_revoked: false, serials: HashSet::new() });
+        let parent = certificate.issuer().as_raw().to_vec();
+        self.authorities.push(Authority {
+            name,
+            key,
+            parent,
+            lists: Vec::new(),
+            is_revoked: false,
+            serials: HashSet::new(),
+        });
     }
 
     /// Returns the CA that is the subject of this certificate.
@@ -236,12 +284,18 @@ impl RevocationLists {
         };
         signer.serials.extend(list.iter_revoked_certificates().map(|entry| Box::from(entry.raw_serial())));
         let seconds = |time: ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0);
-        self.info.push(CrlInfo {
+        let info = CrlInfo {
             issuer,
             revoked: list.tbs_cert_list.revoked_certificates.len(),
             this_update_s: seconds(list.last_update()),
             next_update_s: seconds(next_update),
-        });
+        };
+        self.info.push(info.clone());
+
+        let scope = list.tbs_cert_list.find_extension(&OID_X509_EXT_ISSUER_DISTRIBUTION_POINT);
+        let scope = scope.map(|extension| extension.value.to_vec());
+        signer.lists.push(ListVersion { scope, number: list.crl_number().cloned(), info });
+
         // `openssl ca -gencrl` writes no extensions without `crlnumber`. rustls can't read such a list.
         if list.extensions().is_empty() {
             return Ok(());
@@ -262,6 +316,23 @@ impl RevocationLists {
                 authority.is_revoked = true;
             }
         }
+    }
+
+    /// Returns a list that none in `remaining` supersedes, although its CA is still `trusted`.
+    pub(super) fn find_lost(&self, remaining: &[&Self], trusted: &[&CertificateDer<'_>]) -> Option<&CrlInfo> {
+        for authority in &self.authorities {
+            let others = remaining.iter().flat_map(|lists| &lists.authorities);
+            let same = others.filter(|other| other.name == authority.name && other.key == authority.key);
+            let kept: Vec<&ListVersion> = same.flat_map(|other| &other.lists).collect();
+
+            let lost = authority.lists.iter().find(|old| !kept.iter().any(|new| new.supersedes(old)));
+            if let Some(lost) = lost
+                && trusted.iter().any(|der| authority.chains_to(der))
+            {
+                return Some(&lost.info);
+            }
+        }
+        None
     }
 
     fn contains(&self, issued: &Issued) -> bool {

@@ -166,3 +166,62 @@ fn a_route_with_more_hosts_than_its_mtls_gets_a_warning() {
         assert!(Plan::empty().warnings(&config, &ops).concat().contains(warning));
     }
 }
+
+/// A CA that can sign.
+struct Ca {
+    pem: String,
+    issuer: rcgen::Issuer<'static, rcgen::KeyPair>,
+}
+
+impl Ca {
+    fn new(name: &str, parent: Option<&Self>) -> Self {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::default();
+        params.distinguished_name.push(rcgen::DnType::CommonName, name);
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        let signed = match parent {
+            Some(parent) => params.signed_by(&key, &parent.issuer),
+            None => params.self_signed(&key),
+        };
+        Self { pem: signed.unwrap().pem(), issuer: rcgen::Issuer::new(params, key) }
+    }
+
+    fn list(&self, day: u8, number: u64) -> String {
+        let list = rcgen::CertificateRevocationListParams {
+            this_update: rcgen::date_time_ymd(2000, 1, day),
+            next_update: rcgen::date_time_ymd(2001, 1, 1),
+            crl_number: number.into(),
+            issuing_distribution_point: None,
+            revoked_certs: Vec::new(),
+            key_identifier_method: rcgen::KeyIdMethod::Sha256,
+        };
+        list.signed_by(&self.issuer).unwrap().pem().unwrap()
+    }
+}
+
+#[test]
+fn only_a_newer_list_replaces_the_list_of_a_trusted_ca() {
+    let root = Ca::new("root", None);
+    let namesake = Ca::new("root", None);
+    let middle = Ca::new("middle", Some(&root));
+    let api = |trusted: &[&Ca], lists: &[String]| {
+        let ca: String = trusted.iter().map(|ca| ca.pem.as_str()).collect();
+        certificate("api", "a.example", &json!({"client": {"ca": ca, "crl": lists.concat()}}))
+    };
+    let undone = "would undo revocations";
+    let both = [&root, &namesake];
+    let config = Config::default().with_ops(&[api(&both, &[root.list(5, 5)])]);
+
+    expect(&config, api(&both, &[root.list(5, 6), namesake.list(1, 1)]), Quiet);
+    expect(&config, api(&both, &[root.list(4, 5)]), Refused(undone));
+    expect(&config, api(&both, &[root.list(5, 4)]), Refused(undone));
+    expect(&config, api(&both, &[namesake.list(9, 9)]), Refused(undone));
+    expect(&config, api(&[&namesake], &[namesake.list(1, 1)]), Quiet);
+    expect(&config, api(&both, &[]), Quiet);
+
+    let config = expect(&config, certificate("next", "b.example", &mtls(&root.pem)), Quiet);
+    expect(&config, delete("api"), Refused(undone));
+
+    let config = Config::default().with_ops(&[api(&[&root, &middle], &[middle.list(1, 1)])]);
+    expect(&config, api(&[&root], &[root.list(1, 1)]), Refused(undone));
+}
