@@ -2,10 +2,12 @@
 
 pub mod certificate;
 pub mod certificates;
+pub mod chain;
 pub(crate) mod challenges;
 pub mod client;
 pub mod crl;
 pub mod distinguished_name;
+pub mod handshakes;
 pub mod roots;
 pub mod tickets;
 pub mod verify;

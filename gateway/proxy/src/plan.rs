@@ -41,7 +41,7 @@ use aws_lc_rs::hmac;
 use gateway_core::{
     message::{matcher::Head, reading::Reading},
     support::{Map, limits::Limits},
-    tls::{CrlInfo, certificates::Certificates, tickets::Tickets},
+    tls::{CrlInfo, certificate::ServerCertificate, certificates::Certificates, tickets::Tickets},
 };
 use http::{HeaderMap, HeaderName};
 use imbl::{OrdMap, OrdSet};
@@ -232,6 +232,11 @@ impl Plan {
     /// Returns the name of the certificate that most clients get for this host.
     pub fn certificate_for(&self, host: &str) -> Option<&Name> {
         self.certificates.name_for(host)
+    }
+
+    /// Returns the compiled certificates, sorted by name.
+    pub fn certificates(&self) -> impl Iterator<Item = &Arc<ServerCertificate>> {
+        self.certificates.iter()
     }
 
     /// Returns the revocation lists of each certificate that requests client certificates.

@@ -1,12 +1,12 @@
 //! Checks for certificates and revocation lists that expire soon or have expired, for failed ACME orders,
-//! and for hosts that have lost their certificate.
+//! for certificates that clients refuse, and for hosts that have lost their certificate.
 
 use std::collections::BTreeMap;
 
 use gateway::{CertificateInfo, CrlInfo, Gateway, Plan};
 use model::{
     Name,
-    api::{FoundProblem, ProblemKind},
+    api::{FoundProblem, ProblemKind, Severity},
 };
 
 use super::{CheckContext, dependents::Dependents};
@@ -40,7 +40,13 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
             FoundProblem::new(ProblemKind::CertificateEnds, name, what, "can't connect with TLS", next);
         (name, FoundProblem { routes, ..problem.critical() })
     });
-    let failed: BTreeMap<&Name, FoundProblem> = lost.chain(failed).take(REPORTED_MAX).collect();
+    let mut failed: BTreeMap<&Name, FoundProblem> = lost.chain(failed).take(REPORTED_MAX).collect();
+    for (name, problem) in plan.iter().flat_map(|plan| find_refused(visit, plan)) {
+        let has_expired = expiring.iter().any(|(other, days_left)| other == name && *days_left < 0);
+        if !has_expired {
+            failed.entry(name).or_insert(problem);
+        }
+    }
     let expiring = expiring.into_iter().filter(|(name, _)| !failed.contains_key(name));
     let expiring = expiring.map(|(name, days_left)| {
         let problem = describe(name.as_str(), days_left);
@@ -58,6 +64,40 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
             "not affected; the node loses its connection to the others when the certificate expires",
             "the log of the node has the reason",
         ));
+    }
+    found
+}
+
+/// Finds the certificates whose handshakes fail, or whose chain has a fault. Any client can make
+/// handshakes fail, so that is critical only if they worked before a change.
+fn find_refused<'p>(visit: &CheckContext<'_>, plan: &'p Plan) -> BTreeMap<&'p Name, FoundProblem> {
+    let now_s = visit.now_ms / 1_000;
+    let mut found = BTreeMap::new();
+    for served in plan.certificates() {
+        let name = &served.name;
+        let is_failing = served.handshakes.is_failing(now_s);
+        let is_regression = is_failing && served.handshakes.worked_before();
+        let what = match served.find_fault(now_s) {
+            Some(fault) => format!("clients refuse certificate {name}: {fault}"),
+            None if is_regression => format!("most TLS handshakes fail since certificate {name} was changed"),
+            None if is_failing => format!("most TLS handshakes with certificate {name} fail"),
+            None => continue,
+        };
+
+        let next = format!(
+            "check its intermediate certificates, min_version and client.ca. To replace the chain: gwctl \
+             certificate set {name} --chain fullchain.pem --key FILE"
+        );
+        let problem =
+            FoundProblem::new(ProblemKind::CertificateEnds, name, what, "can't connect with TLS", next);
+        let mut problem = add_harm(visit, name, problem);
+        if !is_regression {
+            problem.severity = Severity::Warning;
+        }
+        found.insert(name, problem);
+        if found.len() == REPORTED_MAX {
+            break;
+        }
     }
     found
 }

@@ -140,6 +140,11 @@ fn all_nodes_use_a_certificate_and_none_reveals_its_key() {
         );
         assert_eq!(get(stream).unwrap().status, 200, "existing connections stay open");
     }
+    until("doctor reports that clients refuse the new certificate", || {
+        assert!(get(&mut connect(served.tls[0], &trusting(&old, &TLS13))).is_err());
+        let problems = served.cluster.admin(0).must("GET", "/v1/problems", &Value::Null).to_string();
+        problems.contains("handshakes fail since certificate shop was changed").then_some(())
+    });
     // A user without the key can change a field, and send back the object that the API returned.
     let changed = served.gwctl(0, "certificate set shop --default --wait all");
     assert!(changed.contains("+ default: true"), "{changed}");

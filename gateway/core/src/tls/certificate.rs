@@ -20,14 +20,16 @@ use x509_parser::{
 };
 
 use super::{
+    chain::ChainInfo,
     client::ClientVerification,
     crl::RevocationLists,
     distinguished_name,
+    handshakes::HandshakeCounts,
     tickets::{ClientAuthContext, Ticketer, Tickets},
 };
 
 /// The maximum number of certificates in a chain.
-const CHAIN_MAX: usize = 10;
+pub(super) const CHAIN_MAX: usize = 10;
 /// The protocols for ALPN, preferred first (RFC 7301).
 const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
 /// The number of session tickets after a TLS 1.3 handshake. One is enough for a client that resumes
@@ -95,7 +97,8 @@ impl CertificateInfo {
 
 /// A server certificate that is ready for use.
 pub struct ServerCertificate {
-    pub(crate) name: Name,
+    /// Its name in the config.
+    pub name: Name,
     /// The hosts for which the certificate is used, in lower case.
     pub(crate) hosts: Vec<String>,
     pub(crate) default: bool,
@@ -113,9 +116,19 @@ pub struct ServerCertificate {
     pub forwards_certificate: bool,
     /// The TLS configuration for handshakes with this certificate.
     pub config: Arc<ServerConfig>,
+    /// The results of these handshakes.
+    pub handshakes: HandshakeCounts,
+    pub(crate) chain: Option<ChainInfo>,
 }
 
 impl ServerCertificate {
+    /// Says why clients refuse the chain at this Unix time, apart from its expiry.
+    pub fn find_fault(&self, now_s: u64) -> Option<String> {
+        // A listener of Kubernetes gives its certificate all its hosts, also those that nobody uses.
+        let hosts: &[String] = if self.name.belongs_to_controller() { &[] } else { &self.hosts };
+        self.chain.as_ref()?.find_fault(hosts, now_s)
+    }
+
     /// True if the server requests a client certificate.
     pub(crate) fn requests_client_certificate(&self) -> bool {
         self.context != ClientAuthContext::NO_CLIENT
@@ -185,6 +198,8 @@ pub fn compile(
         lists,
         forwards_certificate,
         config,
+        handshakes: HandshakeCounts::default(),
+        chain: ChainInfo::read(spec),
     })
 }
 

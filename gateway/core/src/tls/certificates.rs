@@ -70,6 +70,11 @@ impl Certificates {
 
     /// Adds a certificate. Replaces the one with the same name.
     pub fn insert(&mut self, served: Arc<ServerCertificate>) {
+        let rivals = served.hosts.iter().filter_map(|host| self.for_host(host)?.first());
+        for earlier in rivals.chain(self.by_name.get(&served.name)) {
+            served.handshakes.follow(&earlier.handshakes);
+        }
+
         self.remove(&served.name.clone());
         for host in &served.hosts {
             let (map, key) = self.map_for(host);
@@ -235,6 +240,11 @@ impl Certificates {
     /// Returns the chain and key of the certificate with this name.
     pub fn key(&self, name: &Name) -> Option<Arc<CertifiedKey>> {
         self.by_name.get(name).map(|served| served.key.clone())
+    }
+
+    /// Returns all certificates, sorted by name.
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<ServerCertificate>> {
+        self.by_name.values()
     }
 
     /// Returns when each certificate expires, in seconds since the Unix epoch.

@@ -1,4 +1,5 @@
-//! Checks changes of certificates, so that mTLS ends only when somebody ends it (ADR 0018).
+//! Checks changes of certificates, so that mTLS ends only when somebody ends it (ADR 0018). Also
+//! warns about chains that clients may refuse.
 
 mod hosts;
 mod mtls;
@@ -7,9 +8,9 @@ mod tests;
 
 use gateway_core::{
     support::violations::Violations,
-    tls::{certificate, client::find_lost_crl, tickets::Tickets},
+    tls::{certificate, chain::ChainInfo, client::find_lost_crl, tickets::Tickets},
 };
-use model::{Change, Config, Kind, Op, certificate::ClientAuth};
+use model::{Certificate, Change, Config, Kind, Op, certificate::ClientAuth, objects::Diff};
 use policy::Catalog;
 
 pub(super) use self::mtls::wider_routes;
@@ -72,7 +73,37 @@ pub fn certificate_warnings(catalog: &Catalog, before: &Config, ops: &[Op]) -> V
 
     let after = before.with_ops(ops);
     let affected = Affected::new(PolicyKinds { catalog, config: &after }, &[], None);
-    mtls::review(before, &affected, ops).warnings
+    let mut warnings = mtls::review(before, &affected, ops).warnings;
+
+    let now_s = base::clock::unix_s();
+    for diff in before.certificates.diff(&after.certificates) {
+        let Diff::Put(name, old, new) = diff else { continue };
+        if new.spec.default
+            && old.is_none_or(|old| !old.spec.default)
+            && let Some((other, _)) = before
+                .certificates
+                .iter()
+                .find(|(other, entry)| entry.spec.default && !other.belongs_to_controller())
+        {
+            warnings
+                .push(format!("certificate {other} is a default too: clients get the one that expires last"));
+        }
+
+        let Some(chain) = ChainInfo::read(&new.spec) else { continue };
+        let replaced = old.map(|old| &*old.spec).or_else(|| find_rival(before, &new.spec));
+        let old_chain = replaced.and_then(ChainInfo::read);
+        let risk = chain.find_risk(old_chain.as_ref(), now_s).map(str::to_owned);
+        if let Some(reason) = risk.or_else(|| chain.find_fault(&new.spec.hosts, now_s)) {
+            warnings.push(format!("clients may refuse certificate {name}: {reason}"));
+        }
+    }
+    warnings
+}
+
+/// Returns a certificate that serves one of the hosts of `new`, as before a renewal under a new name.
+fn find_rival<'c>(config: &'c Config, new: &Certificate) -> Option<&'c Certificate> {
+    let known = hosts::Hosts::new(config);
+    hosts::served_by(new).iter().find_map(|host| Some(known.by_host.get(host)?.first()?.spec))
 }
 
 /// True if the operations put or delete a certificate that is not from Kubernetes.

@@ -12,7 +12,7 @@ use gateway_core::{
         client::ClientCertificate,
     },
 };
-use rustls::{HandshakeKind, server::Acceptor};
+use rustls::{CertificateError, HandshakeKind, server::Acceptor};
 use tokio_rustls::{
     LazyConfigAcceptor,
     server::{StartHandshake, TlsStream},
@@ -67,6 +67,8 @@ pub(crate) async fn accept(
             metrics.tls_handshakes.add(1);
             if session.handshake_kind() == Some(HandshakeKind::Resumed) {
                 metrics.tls_resumptions.add(1);
+            } else {
+                served.handshakes.count_success();
             }
             let http2 = session.alpn_protocol() == Some(b"h2");
             return Some(Accepted { stream: Box::new(stream), http2 });
@@ -119,8 +121,14 @@ async fn handshake(
     };
     match served {
         Some(served) => {
-            let stream = start.into_stream(served.config.clone()).await.map_err(HandshakeError::Io)?;
-            Ok((stream, served))
+            // Scanners of addresses send no host name, and refuse any default certificate.
+            let is_counted =
+                start.client_hello().server_name().is_some() || served.handshakes.worked_before();
+            let result = start.into_stream(served.config.clone()).await;
+            if is_counted && result.as_ref().is_err_and(|error| !is_intended(error)) {
+                served.handshakes.count_failure(base::clock::unix_s());
+            }
+            Ok((result.map_err(HandshakeError::Io)?, served))
         }
         None => {
             // Sends an alert to the client.
@@ -130,6 +138,17 @@ async fn handshake(
             Err(HandshakeError::NoCertificate)
         }
     }
+}
+
+/// True if mTLS has refused a client that has no certificate, or a revoked one.
+fn is_intended(error: &io::Error) -> bool {
+    matches!(
+        error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()),
+        Some(
+            rustls::Error::NoCertificatesPresented
+                | rustls::Error::InvalidCertificate(CertificateError::Revoked)
+        )
+    )
 }
 
 /// Warns regularly that there is no certificate at all.

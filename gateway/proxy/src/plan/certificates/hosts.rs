@@ -34,18 +34,10 @@ impl<'c> Hosts<'c> {
         let mut by_host = BTreeMap::<String, Vec<_>>::new();
         for (name, entry) in config.certificates.iter().filter(|(name, _)| !name.belongs_to_controller()) {
             let spec = &*entry.spec;
-            let mut hosts = spec.hosts.clone();
-            if hosts.is_empty() {
-                hosts = CertificateInfo::from_chain(&spec.chain).map(|leaf| leaf.hosts).unwrap_or_default();
-            }
-            if spec.default {
-                hosts.push(DEFAULT_HOST.to_owned());
-            }
-
             let mode = spec.client.as_ref().map(|client| client.mode);
             let authorities = spec.client.as_ref().map(client::authorities).unwrap_or_default();
             let certificate = Rc::new(HostCertificate { name, spec, mode, authorities });
-            for host in hosts {
+            for host in served_by(spec) {
                 by_host.entry(host).or_default().push(certificate.clone());
             }
         }
@@ -80,4 +72,16 @@ impl<'c> Hosts<'c> {
 /// True if `hosts` of the route has this host, or a wildcard above it.
 pub(super) fn names_host(route: &Route, host: &str) -> bool {
     route.hosts.iter().any(|own| includes(own, host))
+}
+
+/// Returns the hosts for which a certificate is used.
+pub(super) fn served_by(spec: &Certificate) -> Vec<String> {
+    let mut hosts = spec.hosts.clone();
+    if hosts.is_empty() {
+        hosts = CertificateInfo::from_chain(&spec.chain).map(|leaf| leaf.hosts).unwrap_or_default();
+    }
+    if spec.default {
+        hosts.push(DEFAULT_HOST.to_owned());
+    }
+    hosts
 }

@@ -225,3 +225,46 @@ fn only_a_newer_list_replaces_the_list_of_a_trusted_ca() {
     let config = Config::default().with_ops(&[api(&[&root, &middle], &[middle.list(1, 1)])]);
     expect(&config, api(&[&root], &[root.list(1, 1)]), Refused(undone));
 }
+
+#[test]
+fn a_chain_that_clients_may_refuse_gets_a_warning() {
+    let root = Ca::new("root", None);
+    let middle = Ca::new("middle", Some(&root));
+    let issue = |name: &str, issuers: &str, edit: fn(&mut rcgen::CertificateParams)| {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::new(["*.example".to_owned()]).unwrap();
+        edit(&mut params);
+        let chain = params.signed_by(&key, &middle.issuer).unwrap().pem() + issuers;
+        put(
+            Kind::Certificate,
+            name,
+            &json!({"chain": chain, "key": key.serialize_pem(), "hosts": ["a.example"]}),
+        )
+    };
+    let config = expect(&Config::default(), issue("shop", &middle.pem, |_| ()), Quiet);
+    expect(&Config::default(), issue("private", "", |_| ()), Quiet);
+
+    let renew = |edit| issue("shop", &middle.pem, edit);
+    for (op, warning) in [
+        (issue("shop", "", |_| ()), "no intermediate"),
+        (issue("next", "", |_| ()), "no intermediate"),
+        (issue("shop", &root.pem, |_| ()), "issuer CN=middle is missing"),
+        (renew(|leaf| leaf.not_after = rcgen::date_time_ymd(2000, 1, 1)), "has expired"),
+        (renew(|leaf| leaf.not_before = rcgen::date_time_ymd(4000, 1, 1)), "not valid yet"),
+        (
+            renew(|leaf| leaf.extended_key_usages.push(rcgen::ExtendedKeyUsagePurpose::ClientAuth)),
+            "serverAuth",
+        ),
+        (certificate("shop", "a.example", &json!({})), "self-signed"),
+        (certificate("blog", "b.example", &json!({"hosts": ["c.example"]})), "not issued for its host"),
+    ] {
+        expect(&config, op, Warned(warning));
+    }
+}
+
+#[test]
+fn a_second_default_gets_a_warning() {
+    let default = json!({"default": true});
+    let config = expect(&Config::default(), certificate("a", "a.example", &default), Quiet);
+    expect(&config, certificate("b", "b.example", &default), Warned("a is a default too"));
+}

@@ -1,0 +1,89 @@
+//! Finds reasons why clients would refuse the chain of a server. The gateway does not know which CAs
+//! they trust, so these are only warnings.
+
+use model::Certificate;
+use x509_parser::{
+    oid_registry::OID_PKIX_AUTHORITY_INFO_ACCESS,
+    prelude::{FromDer, X509Certificate},
+};
+
+use super::certificate::{CHAIN_MAX, CertificateInfo, certificates};
+
+/// The properties of a chain that decide whether clients accept it.
+#[derive(Debug)]
+pub struct ChainInfo {
+    leaf: CertificateInfo,
+    others: Vec<CertificateInfo>,
+    /// True if the leaf has links to its CA, as all leaves of public CAs have.
+    links_to_issuer: bool,
+    /// False if the leaf is only for other purposes, such as for clients.
+    is_for_servers: bool,
+}
+
+impl ChainInfo {
+    /// Reads the chain of a certificate. Returns `None` if it is invalid, or if ACME replaces it.
+    pub fn read(spec: &Certificate) -> Option<Self> {
+        if spec.acme.is_some() {
+            return None;
+        }
+
+        let chain = certificates(&spec.chain, CHAIN_MAX).ok()?;
+        let (leaf, others) = chain.split_first()?;
+        let (_, parsed) = X509Certificate::from_der(leaf).ok()?;
+        let usage = parsed.extended_key_usage().ok()?;
+        Some(Self {
+            leaf: CertificateInfo::from_der(leaf).ok()?,
+            others: others.iter().filter_map(|der| CertificateInfo::from_der(der).ok()).collect(),
+            links_to_issuer: parsed.extensions().iter().any(|one| one.oid == OID_PKIX_AUTHORITY_INFO_ACCESS),
+            is_for_servers: usage.is_none_or(|usage| usage.value.server_auth || usage.value.any),
+        })
+    }
+
+    /// Says why clients of these hosts refuse the chain at this Unix time, apart from the leaf's expiry.
+    pub fn find_fault(&self, hosts: &[String], now_s: u64) -> Option<String> {
+        if self.leaf.not_before_s > now_s {
+            return Some("it is not valid yet".to_owned());
+        }
+
+        let is_issuer =
+            |other: &CertificateInfo| other.subject == self.leaf.issuer && other.not_after_s >= now_s;
+        if !self.others.is_empty() && !self.is_self_signed() && !self.others.iter().any(is_issuer) {
+            return Some(format!(
+                "its issuer {} is missing from the chain, or has expired",
+                self.leaf.issuer
+            ));
+        }
+
+        // Without any names, some clients fall back to the common name.
+        if !self.is_for_servers || self.leaf.hosts.is_empty() {
+            return None;
+        }
+        let host = hosts.iter().find(|host| !self.covers(host))?;
+        Some(format!("it is not issued for its host {host}"))
+    }
+
+    /// Says why clients may refuse a new chain at this Unix time. `old` is the chain that it replaces.
+    pub fn find_risk(&self, old: Option<&Self>, now_s: u64) -> Option<&'static str> {
+        let needs_issuer = old.map_or(self.links_to_issuer, |old| !old.others.is_empty());
+        if self.leaf.not_after_s < now_s {
+            Some("it has expired")
+        } else if !self.is_for_servers && old.is_some_and(|old| old.is_for_servers) {
+            Some("its extended key usage lacks serverAuth")
+        } else if self.is_self_signed() {
+            old.filter(|old| !old.is_self_signed()).map(|_| "it is self-signed, unlike the one before")
+        } else if self.others.is_empty() && needs_issuer {
+            Some("its chain has no intermediate certificate. Use fullchain.pem, not cert.pem")
+        } else {
+            None
+        }
+    }
+
+    fn is_self_signed(&self) -> bool {
+        self.leaf.subject == self.leaf.issuer
+    }
+
+    fn covers(&self, host: &str) -> bool {
+        let wildcard = host.split_once('.').map(|(_, suffix)| format!("*.{suffix}"));
+        self.leaf.hosts.iter().any(|name| name == host || Some(name) == wildcard.as_ref())
+    }
+}

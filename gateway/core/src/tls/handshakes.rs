@@ -1,0 +1,74 @@
+//! Counts the handshakes with a certificate, to notice that clients refuse it.
+
+use std::{
+    sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    time::Duration,
+};
+
+/// Fewer failed handshakes prove nothing.
+const FAILED_MIN: u64 = 10;
+/// Failures are reported for this long after the last one.
+const REPORT_TIME: Duration = Duration::from_secs(300);
+
+/// The full handshakes on this node, since the last change of a certificate.
+#[derive(Debug, Default)]
+pub struct HandshakeCounts {
+    succeeded: AtomicU64,
+    failed: AtomicU64,
+    /// The time of the last failure, in seconds since the Unix epoch.
+    failed_at_s: AtomicU64,
+    worked_before: AtomicBool,
+}
+
+impl HandshakeCounts {
+    /// Records the counts of a certificate whose clients this one takes over.
+    pub(super) fn follow(&self, earlier: &Self) {
+        if earlier.worked_before() || earlier.succeeded.load(Relaxed) > earlier.failed.load(Relaxed) {
+            self.worked_before.store(true, Relaxed);
+        }
+    }
+
+    /// True if most handshakes succeeded before the certificate was changed or added.
+    pub fn worked_before(&self) -> bool {
+        self.worked_before.load(Relaxed)
+    }
+
+    /// Counts a handshake in which the client has accepted the certificate.
+    pub fn count_success(&self) {
+        self.succeeded.fetch_add(1, Relaxed);
+    }
+
+    /// Counts a handshake that has failed at this Unix time.
+    pub fn count_failure(&self, now_s: u64) {
+        self.failed.fetch_add(1, Relaxed);
+        self.failed_at_s.store(now_s, Relaxed);
+    }
+
+    /// True if most handshakes have failed, and some still do at this Unix time.
+    pub fn is_failing(&self, now_s: u64) -> bool {
+        let failed = self.failed.load(Relaxed);
+        let is_recent = now_s.saturating_sub(self.failed_at_s.load(Relaxed)) <= REPORT_TIME.as_secs();
+        is_recent && failed >= FAILED_MIN && failed > self.succeeded.load(Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_many_recent_failures_that_outnumber_successes_count() {
+        let counts = HandshakeCounts::default();
+        for _ in 0..FAILED_MIN {
+            assert!(!counts.is_failing(7));
+            counts.count_failure(7);
+        }
+        assert!(counts.is_failing(7));
+        assert!(!counts.is_failing(8 + REPORT_TIME.as_secs()));
+
+        for _ in 0..FAILED_MIN {
+            counts.count_success();
+        }
+        assert!(!counts.is_failing(7));
+    }
+}
