@@ -326,8 +326,8 @@ impl Mirror {
     }
 }
 
-/// Time limits for forwarding (Gateway API, HTTPRouteTimeouts). All other limits come
-/// from the upstream. 0s means no limit.
+/// Time limits for forwarding (Gateway API, HTTPRouteTimeouts). A limit that is longer than the
+/// upstream's `timeout.response` replaces that too. 0s means no limit.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RouteTimeout {

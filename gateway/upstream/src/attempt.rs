@@ -20,10 +20,7 @@ use gateway_core::{
         upload::{Progress, RequestBody},
     },
     message::{error::ErrorResponse, h1::response::Head, headers, reason::Reason, websocket},
-    support::{
-        limits::{Limit, Limits},
-        timer,
-    },
+    support::limits::{Limit, Limits},
 };
 use http::{Request, Response, StatusCode};
 use http_body::Body;
@@ -32,7 +29,7 @@ use self::{
     extended_connect::open_websocket,
     response::{Lease, TargetResponse},
     silence::Waited,
-    timeouts::{Timeouts, next_check_ms, remaining_time, timeout_reason},
+    timeouts::{AttemptLimits, Timeouts, next_check_ms, remaining_time, timeout_reason},
 };
 use crate::{
     client::{
@@ -128,7 +125,7 @@ pub(crate) async fn attempt(
     fresh: bool,
 ) -> Result<Box<TargetResponse>, FailedAttempt> {
     let Destination { client, upstream, target } = to;
-    let end_ms = times.attempt.map(timer::after);
+    let limits = times.start_attempt(&upstream.spec.timeout);
     let pool = to.pool();
     let login = caller.login(target.state.id, request.headers());
     let has_login = login.is_some();
@@ -145,7 +142,7 @@ pub(crate) async fn attempt(
     };
     let descriptor = reserve_descriptor(to, caller)?;
     // The total timeout may expire before this attempt's timeout.
-    let queue_end_ms = end_ms.into_iter().chain(times.end_ms).min();
+    let queue_end_ms = limits.end_ms.into_iter().chain(times.end_ms).min();
     // Servers support connection-based authentication (NTLM, Negotiate) only over HTTP/1.1.
     let obtained = match (upstream.transport.protocols, is_upgrade || has_login) {
         (Protocols::Http1, _) | (Protocols::Both, true) => {
@@ -154,13 +151,13 @@ pub(crate) async fn attempt(
                 Some(connection) => Some(Ok((TargetConnection::Http1(connection), true))),
                 None => {
                     let obtaining = obtain::http1(to, &pool, reservation, fresh, queue_end_ms);
-                    client.deadlines.until(end_ms, Box::pin(obtaining)).await
+                    client.deadlines.until(limits.end_ms, Box::pin(obtaining)).await
                 }
             }
         }
         (Protocols::Http2, _) | (Protocols::Both, false) => {
             let obtaining = obtain::http2(to, &pool, reservation, fresh, queue_end_ms);
-            client.deadlines.until(end_ms, Box::pin(obtaining)).await
+            client.deadlines.until(limits.end_ms, Box::pin(obtaining)).await
         }
     };
     match obtained {
@@ -171,7 +168,7 @@ pub(crate) async fn attempt(
         Some(Ok((TargetConnection::Http1(connection), reused))) => {
             caller.add_attempt();
             let exchange = Exchange::new(connection, request, &target.authority, client.has_title_case);
-            let sending = send_on_http1(to, caller, end_ms, exchange, pool);
+            let sending = send_on_http1(to, caller, limits, exchange, pool);
             let mut answer = sending.await.map_err(|failed| failed.on_connection(reused, caller))?;
             answer.lease.descriptor = descriptor;
             Ok(answer)
@@ -180,8 +177,8 @@ pub(crate) async fn attempt(
             drop(descriptor);
             caller.add_attempt();
             let sent = match accept {
-                None => Box::pin(send_on_http2(to, caller, end_ms, slot, request)).await,
-                Some(accept) => Box::pin(open_websocket(to, caller, end_ms, slot, request, accept)).await,
+                None => Box::pin(send_on_http2(to, caller, limits, slot, request)).await,
+                Some(accept) => Box::pin(open_websocket(to, caller, limits, slot, request, accept)).await,
             };
             let mut failed = match sent {
                 Ok(answer) => return Ok(answer),
@@ -216,13 +213,14 @@ fn reserve_descriptor(to: Destination<'_>, caller: &Caller<'_>) -> Result<Option
 async fn send_on_http1(
     to: Destination<'_>,
     caller: &Caller<'_>,
-    end_ms: Option<u64>,
+    limits: AttemptLimits,
     mut exchange: Box<Exchange>,
     pool: Rc<Pool>,
 ) -> Result<Box<TargetResponse>, FailedAttempt> {
     let Destination { client, upstream, target } = to;
     let upload = exchange.request().body().progress();
-    let (limit, bytes_max) = (upstream.spec.timeout.response, client.limits.head_bytes_max);
+    let AttemptLimits { response: limit, end_ms } = limits;
+    let bytes_max = client.limits.head_bytes_max;
     let mut wait = limit;
     let received = loop {
         // Interim responses do not extend the time limit.
@@ -298,12 +296,12 @@ fn classify(to: Destination<'_>, pool: &Pool, error: ExchangeError) -> (Reason, 
 async fn send_on_http2(
     to: Destination<'_>,
     caller: &Caller<'_>,
-    end_ms: Option<u64>,
+    limits: AttemptLimits,
     slot: StreamSlot,
     mut request: Box<Request<RequestBody>>,
 ) -> Result<Box<TargetResponse>, FailedAttempt> {
     let Destination { client, upstream, target } = to;
-    let limit = upstream.spec.timeout.response;
+    let AttemptLimits { response: limit, end_ms } = limits;
     let upload = request.body().progress();
     let head = http2::to_http2(&request, &target.authority, upstream.transport.tls.is_some());
     let is_empty = request.body().is_end_stream();

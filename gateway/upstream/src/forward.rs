@@ -53,22 +53,23 @@ pub fn admit(client: &Client, upstream: &CompiledUpstream) -> Result<Option<InFl
     })
 }
 
-/// Marks a request of the gateway whose body is sent while its response arrives. It has no total timeout,
-/// and is not sent again once a target may have processed it.
+/// Marks a request of the gateway whose body is sent while its response arrives. Its sender limits the
+/// time, and it is not sent again once a target may have processed it.
 #[derive(Debug, Clone, Copy)]
 pub struct Duplex;
 
 impl Client {
     /// Sends a request of the gateway itself to an upstream, with the timeouts, retries and TLS
-    /// settings of that upstream.
+    /// settings of that upstream. A [`RouteTimeout`] among its extensions works as on a route.
     pub async fn send(
         self: &Rc<Self>,
         upstream: &Arc<CompiledUpstream>,
         request: Request<RequestBody>,
     ) -> Result<Response<ResponseBody>, ErrorResponse> {
+        let own: RouteTimeout = request.extensions().get().cloned().unwrap_or_default();
         let times = match request.extensions().get::<Duplex>() {
             Some(_) => Timeouts::default(),
-            None => Timeouts::new(upstream, &RouteTimeout::default()),
+            None => Timeouts::new(&upstream.spec.timeout, &own),
         };
         let caller = Caller::gateway(&self.own_connection);
         let response =
@@ -89,7 +90,8 @@ impl Client {
         let in_flight = admit(self, upstream)?;
         let answer = forward(self, upstream, times, caller, request, record).await?;
         let TargetResponse { response, lease, .. } = *answer;
-        let timeout = BodyTimeout::new(self.deadlines.clone(), upstream.spec.timeout.idle, times.end_ms);
+        let idle = times.idle(&upstream.spec.timeout);
+        let timeout = BodyTimeout::new(self.deadlines.clone(), idle, times.end_ms);
         Ok(response.map(|body| TargetBody::new(body, timeout, (lease, in_flight))))
     }
 }
@@ -304,7 +306,8 @@ impl<'a> Forwarding<'a> {
 
     /// Returns the backoff before the next attempt, or `None` if the request must not be retried.
     fn delay_after_failure(&self, failed: &FailedAttempt, has_untried_targets: bool) -> Option<Duration> {
-        if !self.can_resend(failed) || !self.upstream.retry.allows_failure(failed.why) {
+        let is_over = !self.has_time_for(Duration::ZERO);
+        if is_over || !self.can_resend(failed) || !self.upstream.retry.allows_failure(failed.why) {
             return None;
         }
         // An unsent request has caused no load. So it needs no backoff at another target, and no

@@ -4,9 +4,6 @@
 mod filter;
 mod matching;
 
-use std::time::Duration;
-
-use model::{duration, upstream::Timeout};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -140,12 +137,6 @@ fn upstream_settings(kind: ResourceKind, rule: &Rule) -> Value {
     let mut settings = json!({});
     if kind == ResourceKind::GrpcRoute {
         settings["protocol"] = json!("http2");
-    }
-    // The upstream's own limit for the response must not end a request before the rule's limits do.
-    let is_long = |time: Duration| time.is_zero() || time > Timeout::default().response;
-    let mut times = rule.timeouts.request.iter().chain(&rule.timeouts.backend_request);
-    if times.any(|time| duration::parse(time).is_ok_and(is_long)) {
-        settings["timeout"] = json!({"response": "1h"});
     }
     if let Some(retry) = &rule.retry {
         let failures = ["connect", "reset", "timeout"].map(Value::from);

@@ -3,7 +3,7 @@
 use super::{Violations, health, text, transport};
 use crate::{
     TextOrSecret, Upstream,
-    upstream::{Hedge, Retry, Timeout},
+    upstream::{Hedge, Retry},
 };
 
 pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
@@ -52,7 +52,8 @@ fn check_retry(retry: &Retry, violations: &mut Violations) {
 }
 
 fn check_hedge(hedge: &Hedge, upstream: &Upstream, violations: &mut Violations) {
-    let Timeout { response, attempt, .. } = upstream.timeout;
+    let response = upstream.timeout.response_or_default();
+    let attempt = upstream.timeout.attempt;
     if hedge.after >= response || (!attempt.is_zero() && hedge.after >= attempt) {
         violations.add("hedge.after", "must be less than timeout.response and timeout.attempt");
     }

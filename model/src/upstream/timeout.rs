@@ -5,6 +5,8 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::duration::format;
+
 /// Time limits for forwarding a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -15,19 +17,20 @@ pub struct Timeout {
     pub connect: Duration,
     /// From the last byte of the request to the response header. Then the client gets status 504.
     /// While the request is being sent, it limits the time in which the target takes none of it.
-    #[serde(with = "crate::duration::Text")]
-    #[schemars(extend("x-minimum" = "1ms", "x-maximum" = "1h"))]
-    pub response: Duration,
+    /// A longer `attempt` or `request` replaces the default.
+    #[serde(with = "crate::duration::OptionalText", skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-minimum" = "1ms", "x-maximum" = "1h", "default" = format(Timeout::RESPONSE)))]
+    pub response: Option<Duration>,
     /// For one attempt, from its start to the response header. Then a retry follows if `retry.on`
     /// contains `timeout`, or the client gets status 504. 0s means no limit. The default is `0s`.
     #[serde(with = "crate::duration::Text", skip_serializing_if = "Duration::is_zero")]
     #[schemars(extend("x-maximum" = "1h"))]
     pub attempt: Duration,
     /// Without data in either direction, after the response header. Then the response is aborted. 0s
-    /// means no limit.
-    #[serde(with = "crate::duration::Text")]
-    #[schemars(extend("x-maximum" = "1d"))]
-    pub idle: Duration,
+    /// means no limit. A longer `request` replaces the default.
+    #[serde(with = "crate::duration::OptionalText", skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-maximum" = "1d", "default" = format(Timeout::IDLE)))]
+    pub idle: Option<Duration>,
     /// For the whole exchange with all attempts, until the last byte of the response. Then the
     /// client gets status 504, or the response is aborted. 0s means no limit. The default is `0s`.
     #[serde(with = "crate::duration::Text", skip_serializing_if = "Duration::is_zero")]
@@ -43,6 +46,18 @@ pub struct Timeout {
 
 impl Timeout {
     const KEEP_ALIVE: Duration = Duration::from_secs(30);
+    const RESPONSE: Duration = Duration::from_secs(15);
+    const IDLE: Duration = Duration::from_secs(300);
+
+    /// Returns `response`, or its default.
+    pub fn response_or_default(&self) -> Duration {
+        self.response.unwrap_or(Self::RESPONSE)
+    }
+
+    /// Returns `idle`, or its default.
+    pub fn idle_or_default(&self) -> Duration {
+        self.idle.unwrap_or(Self::IDLE)
+    }
 
     fn is_keep_alive_default(keep_alive: &Duration) -> bool {
         *keep_alive == Self::KEEP_ALIVE
@@ -53,9 +68,9 @@ impl Default for Timeout {
     fn default() -> Self {
         Self {
             connect: Duration::from_secs(1),
-            response: Duration::from_secs(15),
+            response: None,
             attempt: Duration::ZERO,
-            idle: Duration::from_secs(300),
+            idle: None,
             request: Duration::ZERO,
             keep_alive: Self::KEEP_ALIVE,
         }

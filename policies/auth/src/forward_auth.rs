@@ -10,7 +10,7 @@ use expression::Value;
 use http::{HeaderName, HeaderValue, Response, StatusCode, Uri, header};
 use http_body::Body;
 use http_body_util::{BodyExt, Limited};
-use model::{Kind, Name, policy::Reference};
+use model::{Kind, Name, policy::Reference, route::RouteTimeout};
 use panics::Operation;
 use policy::{
     BuildContext, BuildResult, Declaration, Exchange, Explain, Policy, PolicyType, Reason, Refusal,
@@ -119,7 +119,12 @@ impl Policy for ForwardAuthPolicy {
         }
         let mut calls = Vec::new();
         for (method, path) in readings {
-            let request = policy.service.auth_request(exchange, &method, path)?;
+            let mut request = policy.service.auth_request(exchange, &method, path)?;
+            let timeout = policy.service.timeout;
+            if timeout > spec::timeout_default() {
+                // The upstream must not cancel a timeout that the user has raised.
+                request.extensions_mut().insert(RouteTimeout { request: Some(timeout), attempt: None });
+            }
             calls.push(exchange.outbound.send(&policy.service.upstream, request));
         }
         Ok(Verdict::wait(async move {

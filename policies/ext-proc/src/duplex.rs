@@ -27,7 +27,7 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 /// A full-duplex HTTP/2 stream to an upstream. Dropping it cancels the stream.
 ///
 /// The stream opens when it is first polled. It is never retried once a target may have processed
-/// it. Of the upstream's timeouts, `request` and `attempt` don't apply.
+/// it. Of the upstream's timeouts, only `connect` applies.
 pub(crate) struct DuplexStream {
     outbox: Rc<RefCell<Outbox>>,
     receiving: Receiving,

@@ -199,7 +199,8 @@ reasons! {
     InvalidResponse "invalid_response" "bad_gateway" Server,
     /// The target did not answer within `timeout.response`, or stopped in the middle for longer
     /// than `timeout.idle`.
-    /// Next: Look for slow requests in the target, or raise the timeout.
+    /// Next: Look for slow requests in the target, or raise the timeout. For one route, set its
+    /// `timeout.request`.
     ResponseTimeout "response_timeout" "timeout" Server,
     /// The time for the request or an attempt was over: `timeout.request` or `timeout.attempt` of
     /// the upstream, or `timeout` of the route.

@@ -14,7 +14,8 @@ pub type Outcome = Result<Response<ResponseBody>, Reason>;
 /// Sends requests of the gateway itself.
 pub trait Outbound {
     /// Sends a request to an upstream of the config, with the timeouts, retries and TLS settings of
-    /// that upstream.
+    /// that upstream. A [`RouteTimeout`](model::route::RouteTimeout) among the request's extensions
+    /// works as on a route.
     ///
     /// The URI is a path with an optional query, such as `/plans?id=7`. Without a `Host` header,
     /// the target's address is sent as the host. [`Verdict::wait`](crate::Verdict::wait)
@@ -25,7 +26,8 @@ pub trait Outbound {
     fn send(&self, upstream: &Name, request: Request<Bytes>) -> Pin<Box<dyn Future<Output = Outcome>>>;
 
     /// Like [`send`](Self::send), for an upstream with `protocol: http2` and a body that is written while
-    /// the response arrives. The upstream's timeouts `request` and `attempt` don't apply.
+    /// the response arrives. Of the upstream's timeouts, only `connect` applies, so the caller needs
+    /// its own.
     fn send_duplex(
         &self,
         _upstream: &Name,

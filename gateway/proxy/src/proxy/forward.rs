@@ -243,7 +243,7 @@ impl Flow<'_> {
         let mut request = Box::new(Request::from_parts(*head, body));
         let upgrade = if found.upgrade { requested_upgrade(&mut request, version) } else { None };
         let timeout = self.call.as_ref().and_then(|call| call.timeout);
-        let times = Timeouts::new(upstream, route.timeout()).capped_at(timeout);
+        let times = Timeouts::new(&upstream.spec.timeout, route.timeout()).capped_at(timeout);
         let has_secrets = self.protect_secrets(route, &request)?;
         let copies = if to.is_repeat { None } else { self.mirror(route, upstream, &mut request) };
         // Read this now: by the time the response arrives, the route is no longer in the CPU cache.
@@ -286,7 +286,8 @@ impl Flow<'_> {
             let (headers, is_complete) = (&mut head.headers, public_urls == Some(true));
             self.rewrite_public_urls(headers, (&to, answered_by), target, reported_host, is_complete);
         }
-        let timeout = BodyTimeout::new(client.deadlines.clone(), upstream.spec.timeout.idle, times.end_ms);
+        let idle = times.idle(&upstream.spec.timeout);
+        let timeout = BodyTimeout::new(client.deadlines.clone(), idle, times.end_ms);
         let mut body = ResponseBody::stream(TargetBody::new(body, timeout, (lease, None)));
         if !self.hooks.is_response_shared() {
             self.watch_access(&mut body);

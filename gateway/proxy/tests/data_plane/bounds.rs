@@ -112,6 +112,45 @@ async fn timeouts_of_the_route_take_precedence() {
 }
 
 #[tokio::test]
+async fn a_longer_timeout_of_a_route_step_or_policy_replaces_the_response_timeout() {
+    let origin = Origin::with_body("late").await;
+    for mut route in [
+        json!({"upstream": "slow", "timeout": {"request": "1m"}}),
+        json!({"upstream": "slow", "timeout": {"attempt": "1m"}}),
+        json!({"upstream": "slow", "timeout": {"request": "0s"}}),
+        json!({"compose": {"steps": {"a": {"upstream": "slow", "timeout": "1m"}}}}),
+        json!({"upstream": "fast", "policies": ["auth"]}),
+    ] {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let targets = json!([{"address": listener.local_addr().unwrap().to_string()}]);
+        route["hosts"] = json!(["a"]);
+        let gateway = start(
+            settings(),
+            &[
+                (Kind::Upstream, "slow", json!({"targets": targets, "timeout": {"response": "50ms"}})),
+                (Kind::Upstream, "fast", json!({"targets": [{"address": origin.address.to_string()}]})),
+                (Kind::Policy, "auth", json!({"type": "forward-auth", "upstream": "slow", "timeout": "1m"})),
+                (Kind::Route, "patient", route.clone()),
+                (Kind::Route, "other", json!({"upstream": "slow"})),
+            ],
+        );
+        let mut patient = gateway.client().await;
+        patient.write(GET).await;
+        let mut target = request(&listener).await;
+
+        // Once a later request has timed out, the upstream's limit has passed for the first one too.
+        let mut other = gateway.client().await;
+        other.write("GET / HTTP/1.1\r\nHost: b\r\n\r\n").await;
+        assert_eq!(other.response().await.status, 504);
+
+        target
+            .write("HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: 2\r\n\r\n{}")
+            .await;
+        assert_eq!(patient.response().await.status, 200, "{route}");
+    }
+}
+
+#[tokio::test]
 async fn a_target_that_causes_total_timeouts_is_ejected() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let good = Origin::with_body("hello").await;

@@ -6,7 +6,12 @@ use gateway_core::{
 };
 use http::{HeaderValue, Request, Response, StatusCode};
 
-use super::{FailedAttempt, response::TargetResponse, response_on_stream, timeouts::next_check_ms};
+use super::{
+    FailedAttempt,
+    response::TargetResponse,
+    response_on_stream,
+    timeouts::{AttemptLimits, next_check_ms},
+};
 use crate::{
     client::{Destination, caller::Caller},
     connection::{http2, http2_pool::StreamSlot, http2_stream::SentRequest, raw_body::RawBody},
@@ -18,18 +23,17 @@ use crate::{
 pub(crate) async fn open_websocket(
     to: Destination<'_>,
     caller: &Caller<'_>,
-    end_ms: Option<u64>,
+    limits: AttemptLimits,
     slot: StreamSlot,
     request: Box<Request<RequestBody>>,
     accept: HeaderValue,
 ) -> Result<Box<TargetResponse>, FailedAttempt> {
     let Destination { client, upstream, target } = to;
-    let timeout = &upstream.spec.timeout;
+    let connect_end_ms = next_check_ms(upstream.spec.timeout.connect, limits.end_ms);
     // The target must announce support for WebSockets first (RFC 8441, section 3). Its settings are
     // the first frame.
     let waiting = slot.supports_websockets();
-    match client.deadlines.until(Some(next_check_ms(timeout.connect, end_ms)), std::pin::pin!(waiting)).await
-    {
+    match client.deadlines.until(Some(connect_end_ms), std::pin::pin!(waiting)).await {
         Some(Some(true)) => {}
         Some(Some(false)) => {
             return Err(FailedAttempt::final_failure(ErrorResponse::NO_UPGRADE, FailureKind::Client));
@@ -48,7 +52,7 @@ pub(crate) async fn open_websocket(
     else {
         return Err(FailedAttempt::reset(request, true));
     };
-    let until_ms = Some(next_check_ms(timeout.response, end_ms));
+    let until_ms = Some(next_check_ms(limits.response, limits.end_ms));
     let Some(received) = client.deadlines.until(until_ms, std::pin::pin!(sent.response())).await else {
         slot.timed_out();
         return Err(FailedAttempt::resendable(Reason::ResponseTimeout, FailureKind::Timeout, request, false));

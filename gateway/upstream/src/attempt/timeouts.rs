@@ -3,31 +3,82 @@
 use std::time::Duration;
 
 use gateway_core::{client::upload::Progress, message::reason::Reason, support::timer};
-use model::route::RouteTimeout;
+use model::{route::RouteTimeout, upstream::Timeout};
 
-use crate::{compiled::CompiledUpstream, retry::FailureKind};
+use crate::retry::FailureKind;
 
-/// The time limits for forwarding one request.
+/// The time limits for forwarding one request. The default has none, for callers with their own
+/// timer.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct Timeouts {
     /// From the start of an attempt to the head of its response.
-    pub(super) attempt: Option<Duration>,
+    attempt: Option<Duration>,
     /// From the start of forwarding to the end of the response, including all retries.
     total: Option<Duration>,
     /// The deadline that follows from `total`, on the clock of [`timer::now_ms`].
     pub end_ms: Option<u64>,
     /// True if the client has chosen `total`.
     pub(crate) is_from_client: bool,
+    /// True if the upstream's `response` applies.
+    has_response_limit: bool,
+    /// True if the upstream's `idle` applies.
+    has_idle_limit: bool,
+}
+
+/// The time limits of one attempt, up to the head of its response.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct AttemptLimits {
+    /// From the last byte of the request.
+    pub(super) response: Duration,
+    /// The deadline, on the clock of [`timer::now_ms`].
+    pub(super) end_ms: Option<u64>,
 }
 
 impl Timeouts {
-    /// Starts the clock. The route's limits take precedence over the limits of the upstream.
-    pub fn new(upstream: &CompiledUpstream, route: &RouteTimeout) -> Self {
-        let spec = &upstream.spec.timeout;
-        let limit = |limit: Duration| Some(limit).filter(|limit| !limit.is_zero());
-        let total = limit(route.request.unwrap_or(spec.request));
-        let end_ms = total.map(timer::after);
-        Self { attempt: limit(route.attempt.unwrap_or(spec.attempt)), total, end_ms, is_from_client: false }
+    /// Starts the clock. The route's limits take precedence over the limits of the upstream, and no
+    /// default shortens a configured limit.
+    pub fn new(upstream: &Timeout, route: &RouteTimeout) -> Self {
+        let non_zero = |limit: Duration| Some(limit).filter(|limit| !limit.is_zero());
+        let attempt = non_zero(route.attempt.unwrap_or(upstream.attempt));
+        let total = match route.request {
+            Some(limit) => non_zero(limit),
+            None => non_zero(upstream.request).map(|limit| limit.max(route.attempt.unwrap_or_default())),
+        };
+
+        let is_longer = |limit: Duration| limit.is_zero() || limit > upstream.response_or_default();
+        let replaces_response = match route.attempt.or(route.request) {
+            Some(limit) => is_longer(limit),
+            None => upstream.response.is_none() && attempt.or(total).is_some_and(is_longer),
+        };
+
+        Self {
+            attempt,
+            total,
+            end_ms: total.map(timer::after),
+            is_from_client: false,
+            has_response_limit: !replaces_response,
+            has_idle_limit: upstream.idle.is_some() || total.is_none(),
+        }
+    }
+
+    /// Returns the limit from the last byte of the request to the head of the response.
+    pub(crate) fn response(&self, upstream: &Timeout) -> Duration {
+        if self.has_response_limit { upstream.response_or_default() } else { Duration::MAX }
+    }
+
+    /// Returns the limit for a pause in the body of the response. Zero means no limit.
+    pub fn idle(&self, upstream: &Timeout) -> Duration {
+        if self.has_idle_limit { upstream.idle_or_default() } else { Duration::ZERO }
+    }
+
+    /// Starts the clock of an attempt.
+    pub(super) fn start_attempt(&self, upstream: &Timeout) -> AttemptLimits {
+        let mut end_ms = self.attempt.map(timer::after);
+        if !self.has_response_limit && !self.is_from_client {
+            // Only an attempt that sees its own timeout retires a dead HTTP/2 connection.
+            end_ms = end_ms.or(self.end_ms);
+        }
+        AttemptLimits { response: self.response(upstream), end_ms }
     }
 
     /// Caps the total timeout at `given`, a limit that the request itself asks for.
@@ -75,4 +126,40 @@ pub(super) fn remaining_time(
     };
     let passed = Duration::from_millis(timer::now_ms().saturating_sub(since));
     limit.checked_sub(passed).filter(|left| !is_over && !left.is_zero()).ok_or(FailureKind::Timeout)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the seconds after which a silent target fails: before its response, and in the body.
+    fn waits(upstream: &str, route: &str) -> [u64; 2] {
+        let upstream: Timeout = serde_json::from_str(upstream).unwrap();
+        let times = Timeouts::new(&upstream, &serde_json::from_str(route).unwrap());
+        let total = times.total.unwrap_or(Duration::MAX);
+
+        let head = times.response(&upstream).min(times.attempt.unwrap_or(total));
+        let idle = times.idle(&upstream);
+        let body = if idle.is_zero() { total } else { idle };
+        [head, body].map(|limit| limit.min(total).as_secs())
+    }
+
+    #[test]
+    fn no_default_shortens_a_configured_timeout() {
+        for (upstream, route, expected) in [
+            ("{}", "{}", [15, 300]),
+            ("{}", r#"{"request":"2s"}"#, [2, 2]),
+            ("{}", r#"{"request":"600s"}"#, [600, 600]),
+            ("{}", r#"{"attempt":"120s"}"#, [120, 300]),
+            ("{}", r#"{"request":"0s"}"#, [u64::MAX, 300]),
+            (r#"{"request":"600s"}"#, "{}", [600, 600]),
+            (r#"{"attempt":"120s"}"#, "{}", [120, 300]),
+            (r#"{"request":"600s","response":"15s","idle":"300s"}"#, "{}", [15, 300]),
+            (r#"{"response":"1s","idle":"9s"}"#, r#"{"request":"120s"}"#, [120, 9]),
+            (r#"{"attempt":"1s"}"#, r#"{"request":"120s"}"#, [1, 120]),
+            (r#"{"request":"5s"}"#, r#"{"attempt":"120s"}"#, [120, 120]),
+        ] {
+            assert_eq!(waits(upstream, route), expected, "{upstream} {route}");
+        }
+    }
 }

@@ -131,7 +131,7 @@ impl<'a> Forwarding<'a> {
         }
         let wait = match (self.is_grpc_client, self.is_fully_sent()) {
             // Other clients get no head before the first message anyway.
-            (false, _) => self.upstream.spec.timeout.response,
+            (false, _) => self.times.response(&self.upstream.spec.timeout),
             (true, true) => FIRST_MESSAGE_WAIT,
             (true, false) => FIRST_MESSAGE_WAIT_IN_UPLOAD,
         };

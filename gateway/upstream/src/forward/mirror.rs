@@ -129,7 +129,7 @@ impl Copies {
             task::spawn(Operation::Background, async move {
                 let _counted = permit;
                 let Ok(_in_flight) = admit(&client, &upstream) else { return };
-                let times = Timeouts::new(&upstream, &RouteTimeout::default());
+                let times = Timeouts::new(&upstream.spec.timeout, &RouteTimeout::default());
                 let (caller, mut record) = (Caller::gateway(&connection), ExchangeRecord::default());
                 let forwarding = Box::pin(forward(&client, &upstream, times, &caller, request, &mut record));
                 if let Ok(answer) = forwarding.await {

@@ -69,7 +69,7 @@ fn root() -> String {
     "/".to_owned()
 }
 
-fn timeout_default() -> Duration {
+pub(super) fn timeout_default() -> Duration {
     Duration::from_secs(2)
 }
 

@@ -166,8 +166,8 @@ impl Upstreams<'_> {
         let until = |end_ms: u64| Duration::from_millis(end_ms.saturating_sub(timer::now_ms()).max(1));
         let of_route = self.route.timeout();
         let request_timeout = sending.end_ms.map(until).or(of_route.request);
-        let times =
-            Timeouts::new(upstream, &RouteTimeout { request: request_timeout, attempt: of_route.attempt });
+        let of_step = RouteTimeout { request: request_timeout, attempt: of_route.attempt };
+        let times = Timeouts::new(&upstream.spec.timeout, &of_step);
         let client = &self.services.client;
         let caller = Caller::gateway(self.connection)
             .for_route(self.route_label)
