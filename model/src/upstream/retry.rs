@@ -32,7 +32,8 @@ pub struct Retry {
     #[schemars(length(max = 32), inner(pattern(pattern::METHOD)), extend("x-text" = "plain"))]
     pub methods: Vec<String>,
     /// The maximum size of a request body that is buffered for retries. The default is `0`. With 0,
-    /// only gRPC calls are buffered, up to 64KiB. A body that the gateway has made is always kept.
+    /// only gRPC calls and the methods that you list in `methods` are buffered, up to 64KiB. A body
+    /// that the gateway has made is always kept.
     #[serde(with = "crate::size::Text", skip_serializing_if = "is_default")]
     #[schemars(extend("x-maximum" = "1MiB"))]
     pub body_bytes_max: u64,

@@ -70,10 +70,8 @@ async fn non_idempotent_methods_are_only_retried_if_configured() {
     assert_eq!(ask(&by_default, POST).await.status, 503);
     assert_eq!(ask(&by_default, &POST.replace("POST", "PATCH")).await.status, 503);
     assert_eq!(busy.count(), 2);
-    let enabled = start_with_targets(
-        &[&busy],
-        json!({"retry": {"on": all, "methods": ["POST"], "body_bytes_max": "1KiB", "attempts": 1}}),
-    );
+    let enabled =
+        start_with_targets(&[&busy], json!({"retry": {"on": all, "methods": ["POST"], "attempts": 1}}));
     assert_eq!(ask(&enabled, POST).await.status, 503);
     assert_eq!(busy.count(), 4);
     assert_eq!(ask(&enabled, GET).await.status, 503);
