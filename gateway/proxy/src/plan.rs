@@ -229,6 +229,12 @@ impl Plan {
         self.upstreams.get(name)
     }
 
+    /// True if the request has a sticky cookie for a target of this upstream.
+    pub(crate) fn has_session(&self, upstream: &Name, headers: &HeaderMap) -> bool {
+        let rules = self.upstream(upstream).and_then(|upstream| upstream.affinity.as_ref());
+        rules.is_some_and(|rules| rules.bound_endpoint(headers).is_some())
+    }
+
     /// Returns the name of the certificate that most clients get for this host.
     pub fn certificate_for(&self, host: &str) -> Option<&Name> {
         self.certificates.name_for(host)

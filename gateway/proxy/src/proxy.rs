@@ -338,7 +338,7 @@ impl<'a> Flow<'a> {
         if !decrement_max_forwards(&head.method, &mut head.headers) {
             return Ok(self.finish_route_response(route, Response::new(ResponseBody::empty())));
         }
-        let (name, split) = self.choose_upstream(route, weighted, head.extensions.get().copied());
+        let (name, split) = self.choose_upstream(route, weighted, &head);
         if let Some(fixed) = split.and_then(|split| split.respond.as_ref()) {
             return Ok(self.respond_with(fixed, route, split));
         }
@@ -382,11 +382,13 @@ impl<'a> Flow<'a> {
         &self,
         route: &'a CompiledRoute,
         weighted: &'a Weighted,
-        candidates: Option<Candidates>,
+        head: &Parts,
     ) -> (Option<&'a Name>, Option<&'a SplitChanges>) {
         if let Some(canary) = route.canary().filter(|_| self.side == Variant::Canary) {
             return (Some(canary.upstream()), None);
         }
+
+        let candidates: Option<Candidates> = head.extensions.get().copied();
         let has_target = |index: usize, target: u64| {
             let upstream = weighted.upstream(index).and_then(|name| self.plan.upstream(name));
             upstream.is_some_and(|upstream| upstream.endpoints.index_of_target(target).is_some())
@@ -397,7 +399,10 @@ impl<'a> Flow<'a> {
             .find_latest(|target| {
                 weighted.entries_among(candidates).find(|index| has_target(*index, *target))
             })
-            .or_else(|| weighted.pick_among(candidates, self.services.turn()));
+            .or_else(|| {
+                let picked = weighted.pick_among(candidates, self.services.turn())?;
+                weighted.find_session(self.plan, picked, candidates, &head.headers).or(Some(picked))
+            });
         index.map_or((None, None), |index| (weighted.upstream(index), route.split_changes(index)))
     }
 

@@ -169,7 +169,7 @@ impl CompiledRoute {
         }
         if let Some(canary) = &spec.canary {
             rare.get_or_insert_default().canary =
-                CompiledCanary::compile(name, canary, &mut violations).map(Box::new);
+                CompiledCanary::compile(name, spec.upstream.clone(), canary, &mut violations).map(Box::new);
         }
         let action = Action::compile(spec, &path, kinds, &mut violations);
         match action {

@@ -1,4 +1,4 @@
-//! Canaries: which version gets a request.
+//! Canaries and weighted splits: which version gets a request.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -11,7 +11,7 @@ use model::{
 use serde_json::{Value, json};
 
 use crate::support::{
-    Client, Origin, ReceivedResponse, TestGateway, settings, start, wait_until, with_timeout,
+    Client, Origin, ReceivedResponse, TestGateway, header, settings, start, wait_until, with_timeout,
 };
 
 /// Starts a gateway whose routes `a` and `b` move from `old` to `new`. Only `b` has a cache.
@@ -141,4 +141,80 @@ async fn explain_names_the_version_that_a_request_gets() {
             "{action}"
         );
     }
+}
+
+fn sticky_upstream(origin: &Origin, cookie: &str) -> Value {
+    json!({"targets": [{"address": origin.address.to_string()}], "sticky": {"cookie": cookie}})
+}
+
+/// Returns the cookie of a new session with this version.
+async fn start_session(client: &mut Client, version: &str) -> String {
+    for user in 0..100 {
+        let response = ask(client, "a", user).await;
+        if response.body == version {
+            let line = header(&response.head, "set-cookie").unwrap();
+            return line.split(';').next().unwrap().to_owned();
+        }
+    }
+    panic!("no new client gets {version}");
+}
+
+/// Returns the versions that 30 requests with this cookie get, each with another key.
+async fn versions(client: &mut Client, cookie: &str) -> Vec<String> {
+    let mut versions = BTreeSet::new();
+    for user in 0..30 {
+        client
+            .write(format!("GET / HTTP/1.1\r\nHost: a\r\nX-User: {user}\r\nCookie: {cookie}\r\n\r\n"))
+            .await;
+        versions.insert(client.response().await.body);
+    }
+    Vec::from_iter(versions)
+}
+
+#[tokio::test]
+async fn a_sticky_session_keeps_its_upstream_in_a_split_until_the_weight_is_zero() {
+    let old = Origin::with_body("old").await;
+    let new = Origin::with_body("new").await;
+    let split = |weight: u16| {
+        let upstreams = json!([{"upstream": "old", "weight": 80}, {"upstream": "new", "weight": weight}]);
+        (Kind::Route, "a", json!({"upstreams": upstreams}))
+    };
+    for second_cookie in ["node", "other"] {
+        let objects = [
+            (Kind::Upstream, "old", sticky_upstream(&old, "node")),
+            (Kind::Upstream, "new", sticky_upstream(&new, second_cookie)),
+            split(20),
+        ];
+        let gateway = start(settings(), &objects);
+        let mut client = gateway.client().await;
+        let on_old = start_session(&mut client, "old").await;
+        let on_new = start_session(&mut client, "new").await;
+        assert_eq!(versions(&mut client, &on_old).await, ["old"]);
+        assert_eq!(versions(&mut client, &on_new).await, ["new"]);
+        assert_eq!(versions(&mut client, &format!("{on_new}; {on_old}")).await.len(), 1);
+
+        gateway.put(&[split(0)]).await;
+        assert_eq!(versions(&mut client, &on_new).await, ["old"]);
+    }
+}
+
+#[tokio::test]
+async fn a_sticky_session_keeps_its_version_until_the_canary_gets_all_clients_or_none() {
+    let old = Origin::with_body("old").await;
+    let new = Origin::with_body("new").await;
+    let gateway = start_canaries(&old, &new);
+    gateway.put(&[(Kind::Upstream, "old", sticky_upstream(&old, "node"))]).await;
+    gateway.put(&[(Kind::Upstream, "new", sticky_upstream(&new, "node"))]).await;
+    set_progress(&gateway, 2, None).await;
+
+    let mut client = gateway.client().await;
+    let on_old = start_session(&mut client, "old").await;
+    let on_new = start_session(&mut client, "new").await;
+    assert_eq!(versions(&mut client, &on_old).await, ["old"]);
+    assert_eq!(versions(&mut client, &on_new).await, ["new"]);
+
+    set_progress(&gateway, 3, None).await;
+    assert_eq!(versions(&mut client, &on_old).await, ["new"]);
+    set_progress(&gateway, 2, Some(Reason::Person)).await;
+    assert_eq!(versions(&mut client, &on_new).await, ["old"]);
 }

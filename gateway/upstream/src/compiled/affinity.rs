@@ -154,12 +154,15 @@ impl AffinityRules {
         client: impl FnOnce() -> IpAddr,
     ) -> Affinity {
         let hash = self.hash_key.as_ref().and_then(|key| key.hash(self.secret, headers, query, client));
-        let bound = self.sticky.as_ref().and_then(|cookie| {
-            let value: Value = base::cookie::get(headers, &cookie.name)?.try_into().ok()?;
-            let at = cookie.values.binary_search_by_key(&value, |(value, _)| *value).ok()?;
-            Some(cookie.values[at].1)
-        });
-        Affinity { hash, bound }
+        Affinity { hash, bound: self.bound_endpoint(headers) }
+    }
+
+    /// Returns the index of the endpoint that the request's sticky cookie names.
+    pub fn bound_endpoint(&self, headers: &HeaderMap) -> Option<usize> {
+        let cookie = self.sticky.as_ref()?;
+        let value: Value = base::cookie::get(headers, &cookie.name)?.try_into().ok()?;
+        let at = cookie.values.binary_search_by_key(&value, |(value, _)| *value).ok()?;
+        Some(cookie.values[at].1)
     }
 
     /// Returns the sticky cookie for the endpoint at this index. Returns `None` if the upstream

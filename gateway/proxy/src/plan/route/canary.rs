@@ -17,6 +17,8 @@ use crate::plan::Plan;
 #[derive(Debug)]
 pub(crate) struct CompiledCanary {
     route: Name,
+    /// The route's own upstream.
+    stable: Option<Name>,
     spec: Canary,
     key: Key,
     /// A hash of the upstream's name. Each canary upstream starts with different clients.
@@ -24,7 +26,12 @@ pub(crate) struct CompiledCanary {
 }
 
 impl CompiledCanary {
-    pub(super) fn compile(route: &Name, spec: &Canary, violations: &mut Violations) -> Option<Self> {
+    pub(super) fn compile(
+        route: &Name,
+        stable: Option<Name>,
+        spec: &Canary,
+        violations: &mut Violations,
+    ) -> Option<Self> {
         let key = match spec.by.as_ref().map_or(Ok(Key::Address), Key::compile) {
             Ok(key) => key,
             Err(message) => {
@@ -33,7 +40,7 @@ impl CompiledCanary {
             }
         };
         let upstream_hash = SipHasher13::new().hash(spec.upstream.as_str().as_bytes());
-        Some(Self { route: route.clone(), spec: spec.clone(), key, upstream_hash })
+        Some(Self { route: route.clone(), stable, spec: spec.clone(), key, upstream_hash })
     }
 
     /// Returns the upstream with the new version.
@@ -46,7 +53,8 @@ impl CompiledCanary {
         matches!(&self.key, Key::Header(header) if header == name)
     }
 
-    /// Chooses the version for a request.
+    /// Chooses the version for a request. A sticky session keeps its version while both versions
+    /// get requests.
     pub(crate) fn choose(
         &self,
         plan: &Plan,
@@ -54,8 +62,18 @@ impl CompiledCanary {
         query: Option<&str>,
         client: IpAddr,
     ) -> Variant {
+        let percent = self.percent(plan);
+        if (1..100).contains(&percent) {
+            if plan.has_session(self.upstream(), headers) {
+                return Variant::Canary;
+            }
+            if self.stable.as_ref().is_some_and(|stable| plan.has_session(stable, headers)) {
+                return Variant::Stable;
+            }
+        }
+
         let bucket = self.bucket(plan.compile_context.secret, headers, query, client);
-        if bucket < u64::from(self.percent(plan)) { Variant::Canary } else { Variant::Stable }
+        if bucket < u64::from(percent) { Variant::Canary } else { Variant::Stable }
     }
 
     /// Chooses the version for a request whose policies are running.
@@ -96,7 +114,7 @@ mod tests {
     /// Returns the numbers of 20 addresses, for requests with this query.
     fn buckets(spec: Value, secret: (u64, u64), query: Option<&str>) -> Vec<u64> {
         let spec: Canary = serde_json::from_value(spec).unwrap();
-        let canary = CompiledCanary::compile(&Name::min(), &spec, &mut Violations::default()).unwrap();
+        let canary = CompiledCanary::compile(&Name::min(), None, &spec, &mut Violations::default()).unwrap();
         (0..20u8).map(|n| canary.bucket(secret, &HeaderMap::new(), query, [10, 0, 0, n].into())).collect()
     }
 

@@ -1,7 +1,10 @@
 //! A route's weighted traffic split between upstreams.
 
+use http::HeaderMap;
 use model::{Name, Route};
 use smallvec::SmallVec;
+
+use crate::plan::Plan;
 
 /// Describes an entry that has `respond` instead of an upstream.
 pub(super) const FIXED_RESPONSE: &str = "a fixed response";
@@ -110,6 +113,32 @@ impl Weighted {
     /// between the upstreams.
     pub fn pick(&self, turn: u64) -> Option<&Name> {
         self.upstream(self.pick_among(None, turn)?)
+    }
+
+    /// Returns the entry that has the request's sticky session, if it must replace the `picked` one.
+    pub(crate) fn find_session(
+        &self,
+        plan: &Plan,
+        picked: usize,
+        candidates: Option<Candidates>,
+        headers: &HeaderMap,
+    ) -> Option<usize> {
+        if self.choices.len() == 1 {
+            return None;
+        }
+
+        // An entry that sets no cookie keeps its share. Otherwise it would lose all its clients.
+        let picked = self.upstream(picked)?;
+        plan.upstream(picked)?.spec.sticky.as_ref()?;
+
+        for index in self.entries_among(candidates) {
+            if let Some(name) = self.upstream(index)
+                && plan.has_session(name, headers)
+            {
+                return (name != picked).then_some(index);
+            }
+        }
+        None
     }
 
     /// Like [`pick`](Self::pick), but returns the index of the entry, and selects one of the
