@@ -24,6 +24,7 @@ mod tcp_route;
 mod text;
 mod transport;
 mod upstream;
+mod variables;
 
 use std::fmt;
 
@@ -132,6 +133,10 @@ pub fn check_applied(after: &Config, change: &Change, catalog: &dyn PolicyCatalo
             violations.add(path, message);
         }
         check_object(after, *kind, name, &mut violations);
+        // In the Gateway API, all values are literal.
+        if !name.belongs_to_controller() {
+            variables::check(*kind, &value, catalog, &mut violations);
+        }
         let has_origin = matches!(kind, Kind::Route | Kind::TcpRoute) && value["kubernetes"].is_object();
         if has_origin && !name.belongs_to_controller() {
             violations.add("kubernetes", "is only for the routes that a controller generates: delete it");

@@ -118,6 +118,35 @@ pub fn seems_to_have_expression(text: &str) -> bool {
     })
 }
 
+/// Returns the expression in braces that equals a variable of nginx, whose name has no `$`.
+pub fn from_nginx_variable(variable: &str) -> Option<String> {
+    let expression = match variable {
+        "host" => "request.host",
+        "http_host" => "request.authority",
+        "server_port" => "request.port",
+        "remote_addr" | "proxy_protocol_addr" => "request.address",
+        "request_id" => "request.id",
+        "args" | "query_string" => "request.query_string",
+        "is_args" => "request.query_string == '' ? '' : '?'",
+        "request_uri" => "request.path + (request.query_string == '' ? '' : '?' + request.query_string)",
+        "https" => "request.scheme == 'https' ? 'on' : ''",
+        "content_type" => "request.headers['content-type']",
+        "content_length" => "request.headers['content-length']",
+        "scheme" => "request.scheme",
+        "request_method" => "request.method",
+        "uri" | "document_uri" => "request.path",
+        "remote_user" => "caller.consumer",
+        _ => {
+            let header = variable
+                .strip_prefix("http_")
+                .map(|name| format!("{{request.headers['{}']}}", name.replace('_', "-")));
+            return header
+                .or_else(|| Some(format!("{{request.query['{}']}}", variable.strip_prefix("arg_")?)));
+        }
+    };
+    Some(format!("{{{expression}}}"))
+}
+
 /// Splits a template at the first `?` outside an expression.
 pub fn split_query(text: &str) -> (&str, Option<&str>) {
     match brace_depths(text).find(|(_, char, level)| (*char, *level) == ('?', 0)) {

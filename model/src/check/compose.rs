@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Violations, route::check_policies, text};
+use super::{Violations, path, route::check_policies, text};
 use crate::{
     Route,
     compose::{Compose, ComposedResponse, STEPS_MAX, Status, Step},
@@ -52,6 +52,7 @@ pub(super) fn check(compose: &Compose, route: &Route, violations: &mut Violation
     for (name, step) in steps {
         let location = format!("compose.steps.{name}");
         check_step(&location, step, violations);
+        violations.report(format!("{location}.path"), path::check_placeholders(&step.path, route));
         for (at, other) in step.after.iter().enumerate().take(STEPS_MAX) {
             let location = format!("{location}.after[{at}]");
             if other == name {

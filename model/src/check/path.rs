@@ -67,22 +67,18 @@ pub(super) fn check_rewrite(
             );
             let location = format!("{location}.full");
             violations.report(&location, check_path(&path, route.raw_path));
-            let has_regex = route.matches.iter().any(|one| matches!(one.path, Some(PathMatch::Regex(_))));
-            if let Some(digit) =
-                find_numbered_group(&path).or(find_numbered_group(&query)).filter(|_| has_regex)
-            {
-                let message = format!(
-                    "${digit} is not replaced: write {{request.params['{digit}']}} for this group of the \
-                     regular expression, or %24 for a dollar sign"
-                );
-                violations.add(&location, message);
-            }
+            violations.report(&location, check_placeholders(text, route));
             if let Some(bad) = query.chars().find(|c| !c.is_ascii_graphic() || "#\"<>".contains(*c)) {
                 violations.add(location, format!("{text:?} contains {bad:?}, which must be percent-encoded"));
             }
         }
         Some(PathRewrite::Prefix(path)) => {
             violations.report(format!("{location}.prefix"), check_path(path, route.raw_path));
+            if route.kubernetes.is_none() && (path.contains('{') || find_numbered_group(path).is_some()) {
+                let message = "can't have variables: the rest of the path follows by itself. For expressions, \
+                               write `full`";
+                violations.add(format!("{location}.prefix"), message);
+            }
             let prefix = |matching: &Match| matches!(matching.path, None | Some(PathMatch::Prefix(_)));
             if !route.matches.iter().all(prefix) {
                 violations.add(
@@ -92,6 +88,34 @@ pub(super) fn check_rewrite(
             }
         }
     }
+}
+
+/// Refuses `$1`, `:id` and `*` in a new path, which other proxies replace with parts of the old path.
+pub(super) fn check_placeholders(text: &str, route: &Route) -> Result<(), String> {
+    // In the Gateway API, all values are literal.
+    if route.kubernetes.is_some() {
+        return Ok(());
+    }
+
+    let literal = template::without_expressions(text);
+    check_numbered_groups(&literal).map_err(|error| format!("{error}, or %24 for a dollar sign"))?;
+
+    let (path, _) = template::split_query(&literal);
+    if let Some(segment) = path.split('/').find(|segment| *segment == "*" || segment.starts_with(':')) {
+        return Err(format!(
+            "{segment} is not replaced: write {{request.params.NAME}} for a variable of the match's \
+             template, or percent-encode the character"
+        ));
+    }
+    Ok(())
+}
+
+/// Refuses `$1` to `$9` in a text whose expressions are removed.
+pub(super) fn check_numbered_groups(literal: &str) -> Result<(), String> {
+    let Some(digit) = find_numbered_group(literal) else { return Ok(()) };
+    Err(format!(
+        "${digit} is not replaced: write {{request.params['{digit}']}} for a group of the match's regex"
+    ))
 }
 
 /// Returns the digit of the first `$1` to `$9`, the capture group syntax of other proxies.

@@ -6,9 +6,10 @@ use super::{Violations, canary, compose, path, text};
 use crate::{
     Name, Route, TextOrSecret,
     route::{
-        HeaderChanges, Labels, Match, REDIRECT_STATUSES, Redirect, RequestChanges, Respond, ResponseChanges,
-        SplitUpstream, ValueMatch,
+        HeaderChanges, Labels, Match, PathMatch, REDIRECT_STATUSES, Redirect, RequestChanges, Respond,
+        ResponseChanges, SplitUpstream, ValueMatch,
     },
+    template,
 };
 
 const CHANGES_MAX: usize = 64;
@@ -83,6 +84,26 @@ fn check_changes(
         violations.report(format!("{location}request.host"), text::check_host_header(host));
     }
     path::check_rewrite(&format!("{location}request.path"), request.path.as_ref(), route, violations);
+
+    let has_regex = route.matches.iter().any(|one| matches!(one.path, Some(PathMatch::Regex(_))));
+    if !has_regex || route.kubernetes.is_some() {
+        return;
+    }
+    for (field, values) in [
+        ("request.headers.set", &request.headers.set),
+        ("request.headers.add", &request.headers.add),
+        ("request.query.set", &query.set),
+        ("request.query.add", &query.add),
+        ("response.headers.set", &response.headers.set),
+        ("response.headers.add", &response.headers.add),
+    ] {
+        for (name, value) in values {
+            if let TextOrSecret::Text(text) = value {
+                let result = path::check_numbered_groups(&template::without_expressions(text));
+                violations.report(format!("{location}{field}.{name}"), result);
+            }
+        }
+    }
 }
 
 pub(super) fn check_policies(location: &str, policies: &[Name], violations: &mut Violations) {
@@ -202,7 +223,15 @@ fn check_respond(location: &str, respond: &Respond, violations: &mut Violations)
     if !respond.body.is_empty() && matches!(respond.status, 204 | 205 | 304) {
         violations.add(format!("{location}.body"), format!("must be empty for status {}", respond.status));
     }
+    if respond.body.contains("{request.") || respond.body.contains("{caller.") {
+        let message = "can't have expressions: write a fixed text, or build the body with a transform policy";
+        violations.add(format!("{location}.body"), message);
+    }
     for (name, value) in &respond.headers {
+        if template::seems_to_have_expression(value) {
+            let message = "can't have expressions: move the header to response.headers.set";
+            violations.add(format!("{location}.headers.{name}"), message);
+        }
         violations.report(format!("{location}.headers.{name}"), text::check_header_is_changeable(name));
         violations.report(format!("{location}.headers.{name}"), text::check_header_value(value));
     }

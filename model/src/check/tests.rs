@@ -1,3 +1,5 @@
+mod no_effect;
+
 use std::sync::Arc;
 
 use proptest::prelude::*;

@@ -113,6 +113,9 @@ pub(super) fn parse_header_name(text: &str) -> Result<HeaderName, String> {
 /// Accepts the name of a header that routes may change.
 pub(super) fn check_header_is_changeable(text: &str) -> Result<(), String> {
     let name = parse_header_name(text)?;
+    if text.contains('*') {
+        return Err(format!("{text:?} can't have a wildcard: write the whole name of each header"));
+    }
     match PROTECTED_HEADERS.contains(&name.as_str()) {
         true if name == "host" => Err("use request.host to change the Host header".to_owned()),
         true => Err(format!(
@@ -147,6 +150,9 @@ pub(super) fn check_method(text: &str) -> Result<(), String> {
     let plain = text.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'-');
     match http::Method::from_bytes(text.as_bytes()) {
         Ok(http::Method::CONNECT) => Err("the method CONNECT is not supported".to_owned()),
+        Ok(_) if matches!(text, "ANY" | "ALL") => {
+            Err(format!("{text} is not a method: name each one. A match without methods takes all"))
+        }
         Ok(_) if plain && text.len() <= 32 => Ok(()),
         _ => Err(format!("{text:?} is not a valid method: write it in upper case, as GET")),
     }

@@ -16,7 +16,7 @@ pub(super) fn translate(value: &str) -> Option<String> {
         let is_name = |char: char| char.is_ascii_alphanumeric() || char == '_';
         let end = after.find(|char| !is_name(char)).unwrap_or(after.len());
         let (name, tail) = after.split_at(end);
-        text.push_str(&expression(name)?);
+        text.push_str(&model::template::from_nginx_variable(name)?);
         rest = if value.contains("${") { tail.strip_prefix('}').unwrap_or(tail) } else { tail };
     }
     Some(text + &rest.replace('{', "{{").replace('}', "}}"))
@@ -36,34 +36,6 @@ pub(super) fn translate_header(value: &str, scope: &Scope<'_>) -> Option<String>
         }
     }
     Some(text)
-}
-
-fn expression(variable: &str) -> Option<String> {
-    let expression = match variable {
-        "host" => "request.host",
-        "http_host" => "request.authority",
-        "server_port" => "request.port",
-        "remote_addr" | "proxy_protocol_addr" => "request.address",
-        "request_id" => "request.id",
-        "args" | "query_string" => "request.query_string",
-        "is_args" => "request.query_string == '' ? '' : '?'",
-        "request_uri" => "request.path + (request.query_string == '' ? '' : '?' + request.query_string)",
-        "https" => "request.scheme == 'https' ? 'on' : ''",
-        "content_type" => "request.headers['content-type']",
-        "content_length" => "request.headers['content-length']",
-        "scheme" => "request.scheme",
-        "request_method" => "request.method",
-        "uri" | "document_uri" => "request.path",
-        "remote_user" => "caller.consumer",
-        _ => {
-            let header = variable
-                .strip_prefix("http_")
-                .map(|name| format!("{{request.headers['{}']}}", name.replace('_', "-")));
-            return header
-                .or_else(|| Some(format!("{{request.query['{}']}}", variable.strip_prefix("arg_")?)));
-        }
-    };
-    Some(format!("{{{expression}}}"))
 }
 
 #[cfg(test)]

@@ -1,0 +1,60 @@
+//! Fields that would be accepted, but would not do what they say.
+
+use super::*;
+
+/// Asserts that the violations of an object contain this text, or that there are none for "".
+fn assert_violation(kind: Kind, object: &Value, expected: &str) {
+    let config = valid_config();
+    let violations = check(&config, &change(&config, vec![put(kind, "x", object)]));
+    let lines: Vec<String> = violations.iter().map(|one| format!("{}: {}", one.path, one.message)).collect();
+    assert!(lines.concat().contains(expected), "{object}: {lines:?}");
+    assert_eq!(lines.is_empty(), expected.is_empty(), "{object}: {lines:?}");
+}
+
+#[test]
+fn variables_of_other_proxies_are_refused_with_our_spelling() {
+    for (value, expected) in [
+        ("$remote_addr", "write {request.address}"),
+        ("https://${host}/", "write {request.host}"),
+        ("$http_user_agent", "write {request.headers['user-agent']}"),
+        ("$proxy_add_x_forwarded_for", "delete it"),
+        ("$upstream_addr", "write an expression"),
+        ("$(headers.host)", "write an expression"),
+        ("{{ .Request.Host }}", "write an expression"),
+        ("%DOWNSTREAM_REMOTE_ADDRESS%", "write an expression"),
+        ("%[src]", "write an expression"),
+        ("${request.host}", "write an expression"),
+        ("Bearer ${API_KEY}", "!sub"),
+        ("$filter, $5, 100%, %C3%BC_A%20", ""),
+        ("{'$'}host", ""),
+    ] {
+        let route = json!({"upstream": "u", "request": {"headers": {"set": {"a": value}}}});
+        assert_violation(Kind::Route, &route, expected);
+    }
+    assert_violation(Kind::Upstream, &upstream_with(json!({"headers": {"a": "$host"}})), "text is fixed");
+}
+
+#[test]
+fn placeholders_and_wildcards_that_stay_literal_are_refused() {
+    let request = |changes: Value| json!({"upstream": "u", "request": changes});
+    let respond = |field: &str, value: Value| json!({"respond": {"status": 200, field: value}});
+    let mut with_regex = request(json!({"headers": {"set": {"a": "$1"}}}));
+    with_regex["match"] = json!([{"path": {"regex": "/(.+)"}}]);
+    for (route, expected) in [
+        (with_regex, "request.params['1']"),
+        (request(json!({"path": {"full": "/v2/$1"}})), "request.params['1']"),
+        (request(json!({"path": {"full": "/users/:id"}})), ":id is not replaced"),
+        (request(json!({"path": {"full": "/v1/jobs:run?fields=*"}})), ""),
+        (request(json!({"path": {"prefix": "/{request.host}"}})), "write `full`"),
+        (request(json!({"headers": {"remove": ["x-internal-*"]}})), "wildcard"),
+        (json!({"redirect": {"path": {"full": "/new$request_uri"}}}), "$request_uri is not replaced"),
+        (json!({"compose": {"steps": {"a": {"upstream": "u", "path": "/:id"}}}}), ":id is not replaced"),
+        (json!({"upstream": "u", "match": [{"methods": ["ANY"]}]}), "not a method"),
+        (respond("headers", json!({"a": "{request.id}"})), "response.headers.set"),
+        (respond("body", json!("{request.address}")), "can't have expressions"),
+        (respond("body", json!("$remote_addr\n")), "text is fixed"),
+        (respond("body", json!("#!/bin/sh\necho $host\n")), ""),
+    ] {
+        assert_violation(Kind::Route, &route, expected);
+    }
+}

@@ -1,0 +1,89 @@
+//! Finds variables that the gateway would send as plain text, such as `$host` of nginx.
+
+use std::sync::LazyLock;
+
+use regex::{Captures, Regex};
+use serde_json::Value;
+
+use super::Violations;
+use crate::{Kind, PolicyCatalog, object_schema::TextKind, schema, template};
+
+/// The notations for variables in other proxies and languages.
+static VARIABLE: LazyLock<Regex> = LazyLock::new(|| {
+    let pattern = r"(?x)
+          \$\{ (?:request|caller) \.                     # JavaScript
+        | \$\{ (?<environment> [A-Z][A-Z0-9_]+ ) \}
+        | \$\{? (?<nginx> [a-z][a-z0-9_]* )
+        | \$\( [a-z_]+ [.\[]                             # Kong
+        | \{\{ \x20? (?: \.[A-Z] | env\x20 )             # Traefik
+        | % (?: REQ\( | RESP\( | [A-Z]{4,}_[A-Z_]+% )    # Envoy
+        | %\[ [a-z]                                      # HAProxy
+    ";
+    Regex::new(pattern).expect("the pattern is valid")
+});
+
+/// Checks the texts of an object that become parts of requests or responses.
+pub(super) fn check(kind: Kind, object: &Value, catalog: &dyn PolicyCatalog, violations: &mut Violations) {
+    let schema = match kind {
+        Kind::Route | Kind::Upstream | Kind::Sink => Some(schema::for_kind(kind)),
+        Kind::Policy => object["type"].as_str().and_then(|name| catalog.schema(name)),
+        _ => None,
+    };
+    let Some(schema) = schema else { return };
+
+    // Following the schema is slow, and few objects need it.
+    if !VARIABLE.is_match(&object.to_string()) {
+        return;
+    }
+
+    schema.root(object).walk(&mut String::new(), object, &mut |location, field, value| {
+        let Some(text) = value.as_str() else { return };
+        let has_expressions = match field.text_kind() {
+            TextKind::Template | TextKind::Path => kind != Kind::Upstream,
+            TextKind::Credential if kind != Kind::Policy => false,
+            _ => return,
+        };
+        // A page or a script can have variables of its own.
+        if text.trim_end().contains('\n') {
+            return;
+        }
+        if let Some(message) =
+            VARIABLE.captures_iter(text).find_map(|found| describe(&found, has_expressions))
+        {
+            violations.add(location, message);
+        }
+    });
+}
+
+/// Says what to write instead, or returns `None` for an ordinary word such as `$filter`. The text can
+/// be a credential, so the message quotes only well-known names.
+fn describe(found: &Captures<'_>, has_expressions: bool) -> Option<String> {
+    if found.name("environment").is_some() {
+        let advice = "write !sub before the text and pass --value NAME=VALUE, or use a stored secret";
+        return Some(format!("${{NAME}} is not replaced: {advice}"));
+    }
+
+    let mut problem = "has a variable in a notation that is not replaced".to_owned();
+    let mut expression = "an expression such as {request.host}".to_owned();
+    if let Some(name) = found.name("nginx").map(|name| name.as_str()) {
+        if name == "proxy_add_x_forwarded_for" {
+            return Some(format!(
+                "${name} is not replaced: delete it, since the gateway sets X-Forwarded-For"
+            ));
+        }
+        if let Some(equivalent) = template::from_nginx_variable(name) {
+            problem = format!("${name} is not replaced");
+            expression = equivalent;
+        } else if !name.contains('_') && !matches!(name, "hostname" | "msec" | "request" | "status") {
+            return None;
+        }
+    }
+
+    if has_expressions {
+        Some(format!("{problem}: write {expression}"))
+    } else {
+        Some(format!(
+            "{problem}, and this text is fixed: the header changes of a route can have {expression}"
+        ))
+    }
+}
