@@ -83,6 +83,11 @@ impl Requirement {
         found
     }
 
+    /// True if `except` contains the whole of this share.
+    pub(crate) fn exempts_share(&self, share: &str) -> bool {
+        self.exempts(Share::parse(share).region())
+    }
+
     /// Returns the shares in `for` and `except`.
     pub fn listed_shares(&self) -> impl Iterator<Item = Share<'_>> {
         self.shares.iter().chain(&self.except).map(|text| Share::parse(text))

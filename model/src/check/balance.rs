@@ -43,6 +43,15 @@ fn check_sticky(sticky: &Sticky, violations: &mut Violations) {
             format!("{path:?} is not a valid cookie path: it must begin with / and must not contain ;"),
         );
     }
+    // RFC 6265bis, section 4.1.3.
+    let name = sticky.cookie.to_ascii_lowercase();
+    let is_for_host = name.starts_with("__host-");
+    if (is_for_host || name.starts_with("__secure-")) && !sticky.secure {
+        violations.add("sticky.cookie", "has a prefix that browsers only accept with secure: true");
+    }
+    if is_for_host && path != "/" {
+        violations.add("sticky.path", "must be /, or browsers refuse a cookie with the prefix __Host-");
+    }
     if sticky.same_site == Some(SameSite::None) && !sticky.secure {
         violations.add("sticky.same_site", "is none, but browsers only accept this with secure: true");
     }

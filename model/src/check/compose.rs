@@ -85,6 +85,9 @@ pub(super) fn check(compose: &Compose, route: &Route, violations: &mut Violation
     if let Some(respond) = &compose.respond {
         check_respond(respond, violations);
     }
+    if route.response.public_urls == Some(true) {
+        violations.add("response.public_urls", "has no effect together with compose: delete it");
+    }
     if route.request != Default::default() {
         violations
             .add("request", "has no effect together with compose: write the path and headers in each step");

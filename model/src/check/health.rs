@@ -3,10 +3,15 @@
 use super::{Violations, text};
 use crate::{
     Upstream,
-    upstream::{Active, HttpCheck},
+    upstream::{Active, FailureRate, HttpCheck},
 };
 
 pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
+    let rate = &upstream.health.passive.rate;
+    if rate.percent == 0 && *rate != FailureRate::default() {
+        violations.add("health.passive.rate", "has no effect without a percent above 0: set one");
+    }
+
     let Some(active) = &upstream.health.active else { return };
     let ways = [active.http.is_some(), active.tcp.is_some(), active.grpc.is_some()];
     if ways.iter().filter(|there| **there).count() != 1 {

@@ -1,9 +1,11 @@
-//! Finds headers and hosts of routes that have no effect, because an upstream replaces them.
+//! Finds headers and hosts of routes and sinks that have no effect, because an upstream replaces them.
 
 use super::Violations;
 use crate::{Change, Config, Kind, Name, Route, Upstream, route::HeaderChanges};
 
 pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations) {
+    check_sinks(after, change, violations);
+
     let replaces_any = |name: &Name| {
         after
             .upstreams
@@ -26,6 +28,20 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
             if let Some(reason) = reasons.unwrap_or_default().first() {
                 violations.set_object(Kind::Route, name);
                 violations.add(location, format!("has no effect, because {reason}"));
+            }
+        }
+    }
+}
+
+fn check_sinks(after: &Config, change: &Change, violations: &mut Violations) {
+    for name in change.put_names(Kind::Sink) {
+        let Some(sink) = after.sinks.get(name) else { continue };
+        let Some(upstream) = after.upstreams.get(&sink.spec.upstream) else { continue };
+        violations.set_object(Kind::Sink, name);
+        for header in sink.spec.headers.keys() {
+            if let Some(reason) = replacement(&upstream.spec, header) {
+                let message = format!("has no effect, because the upstream {} {reason}", sink.spec.upstream);
+                violations.add(format!("headers.{header}"), message);
             }
         }
     }

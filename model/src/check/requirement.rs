@@ -14,6 +14,12 @@ pub(super) fn check(requirement: &Requirement, violations: &mut Violations) {
             if shares[..at].iter().any(|other| Share::parse(other) == Share::parse(share)) {
                 violations.add(format!("{field}[{at}]"), format!("{share:?} occurs twice"));
             }
+            if field == "for" && requirement.exempts_share(share) {
+                let message = format!(
+                    "{share:?} has no effect, because `except` contains it and wins: narrow `except`"
+                );
+                violations.add(format!("{field}[{at}]"), message);
+            }
             if field == "except" && matches!(share.as_str(), "/" | "*/") {
                 let message = format!("{share:?} would exempt all requests: it includes all paths below it");
                 violations.add(format!("{field}[{at}]"), message);

@@ -36,6 +36,8 @@ pub(super) fn check(route: &Route, violations: &mut Violations) {
     check_labels(&route.labels, violations);
     check_policies("policies", &route.policies, violations);
     check_action(route, violations);
+    check_timeouts(route, violations);
+    check_replaced_by_splits(route, violations);
     canary::check(route, violations);
     check_mirrors(route, violations);
     check_changes("", &route.request, &route.response, route, violations);
@@ -51,6 +53,34 @@ pub(super) fn check(route: &Route, violations: &mut Violations) {
             format!("needs matches for both http and https: remove match[{at}].scheme or https_redirect"),
         );
     }
+}
+
+/// Refuses time limits that can never be reached.
+fn check_timeouts(route: &Route, violations: &mut Violations) {
+    let Some(total) = route.timeout.request.filter(|total| !total.is_zero()) else { return };
+    let message = "has no effect, because the route's timeout.request is shorter: change one of them";
+    if route.timeout.attempt.is_some_and(|limit| limit > total) {
+        violations.add("timeout.attempt", message);
+    }
+    for (name, step) in route.compose.iter().flat_map(|compose| &compose.steps) {
+        if step.timeout.is_some_and(|limit| limit > total) {
+            violations.add(format!("compose.steps.{name}.timeout"), message);
+        }
+    }
+}
+
+/// Refuses a new path or host that no upstream gets. The Gateway API allows that.
+fn check_replaced_by_splits(route: &Route, violations: &mut Violations) {
+    let splits = &route.upstreams;
+    if splits.is_empty() || route.kubernetes.is_some() {
+        return;
+    }
+    let fields = [
+        ("path", route.request.path.is_some() && splits.iter().all(|one| one.request.path.is_some())),
+        ("host", route.request.host.is_some() && splits.iter().all(|one| one.request.host.is_some())),
+    ];
+    let message = "has no effect, because each entry of upstreams replaces it: delete it";
+    violations.refuse_fields("request.", &fields, message);
 }
 
 fn check_split(location: &str, split: &SplitUpstream, route: &Route, violations: &mut Violations) {
@@ -183,9 +213,14 @@ fn check_action(route: &Route, violations: &mut Violations) {
     if let Some(respond) = &route.respond {
         check_respond("respond", respond, violations);
     }
-    if (route.redirect.is_some() || route.respond.is_some()) && route.request != Default::default() {
-        violations
-            .add("request", "has no effect, because redirect and respond forward no request: delete it");
+    if route.redirect.is_some() || route.respond.is_some() {
+        let fields = [
+            ("request", route.request != Default::default()),
+            ("timeout", route.timeout != Default::default()),
+            ("response.public_urls", route.response.public_urls == Some(true)),
+        ];
+        let message = "has no effect, because redirect and respond forward no request: delete it";
+        violations.refuse_fields("", &fields, message);
     }
     if let Some(compose) = &route.compose {
         compose::check(compose, route, violations);

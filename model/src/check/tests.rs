@@ -149,7 +149,7 @@ fn errors_in_upstreams_are_reported() {
             "upstreams.x.health.passive.max_ejected",
         ),
         (
-            upstream_with(json!({"health": {"passive": {"rate": {"requests": 0}}}})),
+            upstream_with(json!({"health": {"passive": {"rate": {"percent": 1, "requests": 0}}}})),
             "upstreams.x.health.passive.rate.requests",
         ),
         (upstream_with(json!({"health": {"active": {}}})), "upstreams.x.health.active"),

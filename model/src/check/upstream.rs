@@ -3,7 +3,7 @@
 use super::{Violations, health, text, transport};
 use crate::{
     TextOrSecret, Upstream,
-    upstream::{Hedge, Retry},
+    upstream::{Hedge, Limits, Retry},
 };
 
 pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
@@ -17,6 +17,9 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
     check_retry(&upstream.retry, violations);
     if let Some(hedge) = &upstream.hedge {
         check_hedge(hedge, upstream, violations);
+    }
+    if upstream.limits.connections == 0 && upstream.limits.pending != Limits::default().pending {
+        violations.add("limits.pending", "has no effect without limits.connections: set that too");
     }
     transport::check(upstream, violations);
     health::check(upstream, violations);

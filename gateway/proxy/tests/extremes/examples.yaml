@@ -48,6 +48,7 @@ examples:
     - targets: [{registry: a1, service: a1/a1, port: a1}]
     - targets: [{registry: consul, service: a1, tags: [a1]}]
     - {targets: [{address: "$ORIGIN"}], hedge: {after: 1ms}}
+    - {targets: [{address: "$ORIGIN"}], limits: {connections: 9}, health: {passive: {rate: {percent: 50}}}}
     - {targets: [{address: "$ORIGIN"}], retry: {on: [connect]}, health: {passive: {on: [connect]}}}
     - {targets: [{address: "$ORIGIN"}], sticky: {cookie: a1}}
     - {targets: [{address: "$ORIGIN"}], protocol: http2, http2: {}}

@@ -58,3 +58,41 @@ fn placeholders_and_wildcards_that_stay_literal_are_refused() {
         assert_violation(Kind::Route, &route, expected);
     }
 }
+
+#[test]
+fn a_field_that_another_field_cancels_is_refused() {
+    let compose = json!({"steps": {"a": {"upstream": "u", "timeout": "2s"}}});
+    let host = json!({"host": "a"});
+    for (route, expected) in [
+        (json!({"upstream": "u", "timeout": {"request": "1s", "attempt": "2s"}}), "timeout.attempt:"),
+        (json!({"upstream": "u", "timeout": {"request": "0s", "attempt": "2s"}}), ""),
+        (json!({"compose": compose, "timeout": {"request": "1s"}}), "steps.a.timeout:"),
+        (json!({"compose": compose, "response": {"public_urls": true}}), "public_urls:"),
+        (json!({"respond": {"status": 200}, "timeout": {"request": "1s"}}), "x.timeout:"),
+        (json!({"request": host, "upstreams": [{"upstream": "u", "request": host}]}), "x.request.host:"),
+    ] {
+        assert_violation(Kind::Route, &route, expected);
+    }
+
+    for (fields, expected) in [
+        (json!({"limits": {"requests": 9, "pending": 9}}), "limits.pending:"),
+        (json!({"health": {"passive": {"rate": {"window": "1m"}}}}), "passive.rate:"),
+        (json!({"sticky": {"cookie": "__Secure-a"}}), "sticky.cookie:"),
+        (json!({"sticky": {"cookie": "__Host-a", "secure": true, "path": "/a"}}), "sticky.path:"),
+    ] {
+        assert_violation(Kind::Upstream, &upstream_with(fields), expected);
+    }
+
+    for (except, expected) in [("/api", "for[0]:"), ("/api/admin/health", ""), ("a.example/api", "")] {
+        let requirement = json!({"policies": ["p"], "for": ["/api/admin"], "except": [except]});
+        assert_violation(Kind::Requirement, &requirement, expected);
+    }
+}
+
+#[test]
+fn a_header_of_a_sink_that_its_upstream_replaces_is_refused() {
+    let upstream = upstream_with(json!({"headers": {"x-team": "a"}}));
+    let sink = json!({"type": "webhook", "upstream": "t", "headers": {"X-Team": "b"}});
+    let ops = vec![put(Kind::Upstream, "t", &upstream), put(Kind::Sink, "x", &sink)];
+    assert_eq!(violation_paths(ops), ["sinks.x.headers.X-Team"]);
+}
