@@ -2,6 +2,7 @@
 //! Plan.
 
 mod affected;
+mod cancelled_fields;
 pub(crate) mod certificates;
 pub(crate) mod check;
 mod combinations;

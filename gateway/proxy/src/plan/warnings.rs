@@ -15,8 +15,8 @@ use model::{Config, Kind, Name, Op, Requirement, Route};
 use policy::{Operations, Stage};
 
 use crate::plan::{
-    Matched, Plan, affected::Affected, combinations, idle_caches, needs, required::bypasses,
-    route::PolicyKinds, shared_keys, shared_limits,
+    Matched, Plan, affected::Affected, cancelled_fields, combinations, idle_caches, needs,
+    required::bypasses, route::PolicyKinds, shared_keys, shared_limits,
 };
 
 /// At most this many routes are examined for each policy.
@@ -65,6 +65,8 @@ impl Plan {
             warnings.extend(changed_plan.lost_hosts(0).take(HOSTS_MAX).map(|(_, what, _)| what));
         }
         // These matter least.
+        let cancelled = cancelled_fields::warnings(&affected, &changed, self.limits.body_bytes_max);
+        warnings.extend(cancelled.into_iter().take(ROUTES_MAX));
         for (name, entry) in &after.requirements {
             if changed.contains(&(Kind::Requirement, name)) {
                 let unused = entry.spec.unused_shares(&after.routes);

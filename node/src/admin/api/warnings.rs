@@ -3,7 +3,7 @@
 //! were not waited for.
 
 use gateway::Gateway;
-use model::{Config, Kind, Op, Registry, TcpRoute, cluster::Cluster, tcp_route::PROXY_TLS};
+use model::{Config, Kind, Op, Registry, Route, TcpRoute, cluster::Cluster, tcp_route::PROXY_TLS};
 
 use crate::{node::Node, settings::Settings};
 
@@ -90,6 +90,17 @@ fn missing_listener(settings: &Settings, op: &Op) -> Option<String> {
         Kind::Certificate if settings.proxy_tls.is_none() => Some(format!(
             "node {node} serves no TLS, so no client gets this certificate: start the node with --proxy-tls 0.0.0.0:8443"
         )),
+        Kind::Route => {
+            let route: Route = serde_json::from_slice(doc).ok()?;
+            let addresses = [Some(settings.proxy), settings.proxy_tls];
+            // With port 0, the system chooses the port.
+            let is_there = |port: u16| addresses.iter().flatten().any(|own| [0, port].contains(&own.port()));
+            let missing = route.matches.iter().filter_map(|one| one.port).find(|port| !is_there(*port))?;
+            Some(format!(
+                "node {node} does not listen on port {missing}, which route {name} matches: write the node's \
+                 own port, or match the scheme"
+            ))
+        }
         Kind::TcpRoute => {
             let route: TcpRoute = serde_json::from_slice(doc).ok()?;
             let is_there = |listener: &str| match listener {
@@ -134,6 +145,10 @@ mod tests {
         settings.proxy_tls = Some(settings.proxy);
         settings.tcp = vec![(Name::new("db").unwrap(), settings.proxy)];
         assert_eq!(missing_listeners(&settings, &ops), Vec::<String>::new());
+
+        let on_port = |port: u16| [put(Kind::Route, json!({"upstream": "u", "match": [{"port": port}]}))];
+        assert!(missing_listeners(&settings, &on_port(443)).concat().contains("port 443"));
+        assert!(missing_listeners(&settings, &on_port(settings.proxy.port())).is_empty());
     }
 
     #[test]
