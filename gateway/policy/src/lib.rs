@@ -116,7 +116,9 @@ pub use self::{
         Catalog,
         build_context::{BuildContext, Purpose},
         compiled::CompiledPolicy,
-        policy_type::{BuildResult, Explain, OneOrList, PolicySpec, PolicyType, Shadow, Stage, parse_part},
+        policy_type::{
+            BuildResult, Explain, OneOrList, PolicySpec, PolicyType, Shadow, Stage, not_null, parse_part,
+        },
         review::Review,
         route::PolicyRoute,
         spec::parse_spec,

@@ -12,7 +12,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, hea
 use model::Code;
 use policy::{
     BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, ResponseBody,
-    ResponseFacts, ResponseHook, Stage, Verdict, Violations,
+    ResponseFacts, ResponseHook, Review, Stage, Verdict, Violations,
     message::{
         X_REQUEST_ID,
         grpc::{GRPC_MESSAGE, GRPC_STATUS},
@@ -27,6 +27,8 @@ use self::origin::{OriginSpec, Origins};
 
 const ANY: HeaderValue = HeaderValue::from_static("*");
 const TRUE: HeaderValue = HeaderValue::from_static("true");
+/// The default of `methods` for named origins.
+const USUAL_METHODS: HeaderValue = HeaderValue::from_static("PUT, PATCH, DELETE");
 
 /// The CORS response headers. The target's are removed, because the policy decides.
 const CORS_HEADERS: [HeaderName; 6] = [
@@ -57,16 +59,17 @@ pub(crate) struct Spec {
     /// `"null"`, or `"*"` for all origins.
     #[schemars(length(min = 1, max = 256), extend("x-text" = "plain"))]
     origins: Vec<OriginSpec>,
-    /// The methods that pages may use besides GET, HEAD and POST. `*` allows all.
-    #[serde(default)]
+    /// The methods that pages may use besides GET, HEAD and POST. `*` allows all. The default is
+    /// PUT, PATCH and DELETE for named origins, otherwise none.
+    #[serde(default, deserialize_with = "policy::not_null")]
     #[schemars(length(max = 64), extend("x-text" = "plain"))]
-    methods: Vec<String>,
+    methods: Option<Vec<String>>,
     /// The headers that pages may send. Simple headers, and headers that the policies of the route
     /// read, are always allowed. `*` allows all. Without `credentials`, name `authorization` as
-    /// well.
-    #[serde(default)]
+    /// well. The default is all for named origins, otherwise none.
+    #[serde(default, deserialize_with = "policy::not_null")]
     #[schemars(length(max = 64), extend("x-text" = "plain"))]
-    headers: Vec<String>,
+    headers: Option<Vec<String>>,
     /// The response headers that pages may read. Simple headers, the headers of policies,
     /// `Retry-After`, `WWW-Authenticate`, `X-Request-Id` and `grpc-status` are always readable. `*`
     /// allows all, but not together with `credentials`.
@@ -84,6 +87,13 @@ pub(crate) struct Spec {
     /// What to do with requests from all other origins. The default is `pass`.
     #[serde(default)]
     foreign: Foreign,
+}
+
+impl Spec {
+    /// True if all origins are hosts or their subdomains. Only such pages are trusted by default.
+    fn names_its_origins(&self) -> bool {
+        self.origins.iter().all(OriginSpec::is_named)
+    }
 }
 
 /// The value that browsers assume if the header is missing.
@@ -132,7 +142,7 @@ enum Allowed {
 
 impl PolicyType for Cors {
     const NAME: &'static str = "cors";
-    const EXAMPLE: &'static str = r#"{origins: ["https://shop.example"], methods: [PUT, DELETE]}"#;
+    const EXAMPLE: &'static str = r#"{origins: ["https://shop.example"]}"#;
     const STAGE: Stage = Stage::Edge;
     const ONE_PER_ROUTE: Option<&'static str> = Some("of type cors");
     type Spec = Spec;
@@ -152,8 +162,9 @@ impl PolicyType for Cors {
             }
             HeaderValue::try_from(names.join(", ")).ok().filter(|value| !value.is_empty())
         };
-        let methods = names("methods", &spec.methods, "method", &is_method);
-        let headers = names("headers", &spec.headers, "header name", &is_header);
+        let methods = names("methods", spec.methods.as_deref().unwrap_or_default(), "method", &is_method);
+        let headers =
+            names("headers", spec.headers.as_deref().unwrap_or_default(), "header name", &is_header);
         let expose = names("expose", &spec.expose, "header name", &is_header);
         let any = |names: &[String]| spec.credentials && names.iter().any(|name| name == "*");
         if any(&spec.expose) {
@@ -161,15 +172,34 @@ impl PolicyType for Cors {
             violations.add("expose", message.to_owned());
         }
         violations.into_result()?;
+
+        let methods = match &spec.methods {
+            Some(names) => Allowed::new(methods, any(names)),
+            None if spec.names_its_origins() => Allowed::Listed(USUAL_METHODS),
+            None => Allowed::None,
+        };
+        let headers = match &spec.headers {
+            Some(names) => Allowed::new(headers, any(names)),
+            None if spec.names_its_origins() => Allowed::Requested,
+            None => Allowed::None,
+        };
         let settings = CorsSettings {
             origins,
-            methods: Allowed::new(methods, any(&spec.methods)),
-            headers: Allowed::new(headers, any(&spec.headers)),
+            methods,
+            headers,
             expose,
             credentials: spec.credentials,
             max_age: HeaderValue::from(spec.max_age.as_secs()),
         };
         Ok(Arc::new(Cors { foreign: spec.foreign, settings: Arc::new(settings) }))
+    }
+
+    fn review(spec: &Spec, review: &mut Review) {
+        if spec.headers.is_none() && !spec.names_its_origins() {
+            let message = "browsers will block requests with JSON, because `*`, `null` and regexes in `origins` \
+                           allow no headers by default: write `headers: [content-type]`, or `headers: []`";
+            review.warn("headers", message);
+        }
     }
 }
 

@@ -258,7 +258,8 @@ impl Traefik<'_> {
         });
         let origins: Vec<Value> =
             origins.chain(regexes.iter().map(|regex| json!({"regex": format!(".*(?:{regex}).*")}))).collect();
-        let mut policy = json!({"type": "cors", "origins": origins});
+        // Unlike the policy, Traefik allows no further methods or headers by default.
+        let mut policy = json!({"type": "cors", "origins": origins, "methods": [], "headers": []});
         put(&mut policy, "methods", texts(config, "accesscontrolallowmethods"));
         put(&mut policy, "headers", texts(config, "accesscontrolallowheaders"));
         put(&mut policy, "expose", texts(config, "accesscontrolexposeheaders"));

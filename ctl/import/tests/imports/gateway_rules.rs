@@ -45,6 +45,7 @@ fn filters_get_numbers_and_booleans() {
     assert_eq!(route["policies"], json!(["cors"]));
     let policy = &imported.value["policies"]["cors"];
     assert_eq!((&policy["credentials"], &policy["max_age"]), (&json!(true), &json!("5s")));
+    assert_eq!((&policy["methods"], &policy["headers"]), (&json!([]), &json!([])));
 }
 
 #[test]

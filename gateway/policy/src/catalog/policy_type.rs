@@ -199,6 +199,12 @@ pub fn parse_part<T: DeserializeOwned, E: serde::de::Error>(value: &Value) -> Re
     })
 }
 
+/// Parses an optional field that must not be `null`, for `deserialize_with`. Use it for a list that
+/// allows more if it is absent: YAML reads a list without items as `null`.
+pub fn not_null<'de, T: Deserialize<'de>, D: Deserializer<'de>>(from: D) -> Result<Option<T>, D::Error> {
+    T::deserialize(from).map(Some)
+}
+
 /// A config field with one value, or with a list of values. `MAX` is the maximum length of the list.
 #[derive(Debug)]
 pub struct OneOrList<T, const MAX: usize>(pub Vec<T>);

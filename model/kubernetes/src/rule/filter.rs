@@ -153,7 +153,8 @@ fn mirror(
 }
 
 fn cors(filter: &Value) -> Value {
-    let mut policy = json!({"type": "cors"});
+    // Unlike the policy, the filter allows no further methods or headers by default.
+    let mut policy = json!({"type": "cors", "methods": [], "headers": []});
     for (field, from) in [
         ("origins", "allowOrigins"),
         ("methods", "allowMethods"),

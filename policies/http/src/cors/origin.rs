@@ -20,6 +20,13 @@ pub(super) enum OriginSpec {
     },
 }
 
+impl OriginSpec {
+    /// False for the forms that may match a page of anybody.
+    pub(super) fn is_named(&self) -> bool {
+        matches!(self, Self::Text(text) if text != "*" && text != "null")
+    }
+}
+
 /// The permitted origins.
 #[derive(Debug, Default)]
 pub(super) struct Origins {

@@ -66,6 +66,26 @@ fn a_preflight_gets_the_permitted_methods_and_headers() {
 }
 
 #[test]
+fn only_named_origins_may_send_json_and_the_usual_methods_by_default() {
+    let preflight = "origin: https://a.example\naccess-control-request-method: PATCH\n\
+                     access-control-request-headers: authorization,content-type";
+    for (fields, is_allowed) in [
+        (r#""origins": ["https://a.example"]"#, true),
+        (r#""origins": ["https://*.example"], "credentials": true"#, true),
+        (r#""origins": ["https://a.example"], "methods": [], "headers": []"#, false),
+        (r#""origins": ["https://a.example", "null"]"#, false),
+        (r#""origins": ["*"]"#, false),
+        (r#""origins": [{"regex": ".*"}]"#, false),
+    ] {
+        let policy = format!(r#"{{"type": "cors", {fields}}}"#);
+        let response = cors_headers(&policy, &OPTIONS, preflight, empty()).join("\n");
+        for line in ["allow-headers: authorization,content-type", "allow-methods: PUT, PATCH, DELETE"] {
+            assert_eq!(response.contains(line), is_allowed, "{fields}: {response}");
+        }
+    }
+}
+
+#[test]
 fn cors_headers_of_the_target_are_replaced() {
     let of_target = || {
         let mut response = empty();
