@@ -15,6 +15,11 @@ pub struct Cidr {
 pub struct BadCidr(pub String);
 
 impl Cidr {
+    /// True if the range contains all addresses of `other`, and more.
+    pub fn is_wider_than(&self, other: &Self) -> bool {
+        self.bits < other.bits && self.contains(other.address)
+    }
+
     /// True if the range contains the address. An IPv4 address mapped into IPv6 counts as the IPv4
     /// address.
     pub fn contains(&self, address: IpAddr) -> bool {

@@ -10,8 +10,8 @@ use model::{
     policy::CredentialUse,
 };
 use policy::{
-    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Stage, Verdict,
-    Violations,
+    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Review, Stage,
+    Verdict, Violations,
     authenticator::{Authenticator, Fit},
     caller::{Caller, CallerFact},
     credential_source::CredentialSource,
@@ -77,6 +77,10 @@ impl PolicyType for ApiKey {
         let identity = shared.compile(context.name, &mut violations);
         let source = violations.require(source)?;
         Ok(Arc::new(ApiKey { sources: [source], allow: spec.allow, identity }))
+    }
+
+    fn review(WithShared(_, shared): &Self::Spec, review: &mut Review) {
+        shared.review(review);
     }
 
     fn credentials(_: &Name, WithShared(spec, _): &Self::Spec) -> CredentialUse {

@@ -11,7 +11,7 @@ use http::{HeaderValue, Method, header};
 use model::{Kind, Name, policy::Reference};
 use policy::{
     BodyUse, BuildContext, BuildResult, Declaration, Exchange, FieldNames, Policy, PolicyType, Reason,
-    Refusal, Stage, Verdict, Violations,
+    Refusal, Review, Stage, Verdict, Violations,
     caller::CallerFact,
     facts::body_scope,
     message::reading::{self, Ambiguous},
@@ -113,6 +113,15 @@ impl PolicyType for Authorize {
         Ok(Arc::new(Authorize { deny, allow, reads_method }))
     }
 
+    fn review(spec: &Spec, review: &mut Review) {
+        for (index, rule) in spec.allow.iter().flatten().enumerate() {
+            rule.review(&format!("allow[{index}]"), review);
+        }
+        for (index, rule) in spec.deny.iter().enumerate() {
+            rule.review(&format!("deny[{index}]"), review);
+        }
+    }
+
     /// Groups and consumers must exist: a mistyped name in `deny` would let everybody pass.
     fn references(spec: &Spec) -> Vec<Reference> {
         let mut references = Vec::new();
@@ -133,6 +142,17 @@ impl PolicyType for Authorize {
 }
 
 impl RuleSpec {
+    /// Reports values that would match no request.
+    fn review(&self, path: &str, review: &mut Review) {
+        review.refuse_unused_methods(&format!("{path}.methods"), self.methods.as_deref().unwrap_or_default());
+
+        // Some providers issue such scopes, so they can't be refused.
+        for scope in self.scopes.iter().flatten().filter(|scope| scope.contains(['*', ' ', ','])) {
+            let message = format!("{scope:?} matches only a scope with exactly this name: list each scope");
+            review.warn(format!("{path}.scopes"), message);
+        }
+    }
+
     fn compile(self, path: &str, scope: &Scope, violations: &mut Violations) -> Rule {
         if matches!(
             self,

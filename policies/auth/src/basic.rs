@@ -14,8 +14,8 @@ use model::{
     policy::{CredentialUse, Reference},
 };
 use policy::{
-    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Stage, Verdict,
-    Violations,
+    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Review, Stage,
+    Verdict, Violations,
     authenticator::{Authenticator, Fit},
     caller::{Caller, CallerFact},
     credential_source::CredentialSource,
@@ -80,6 +80,10 @@ impl PolicyType for Basic {
             spec.users.map(|users| Arc::new(users.compile(&identity, context.config, &mut violations)));
         violations.into_result()?;
         Ok(Arc::new(Basic { identity, users, allow: spec.allow }))
+    }
+
+    fn review(WithShared(_, shared): &Self::Spec, review: &mut Review) {
+        shared.review(review);
     }
 
     fn references(WithShared(spec, _): &Self::Spec) -> Vec<Reference> {

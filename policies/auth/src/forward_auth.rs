@@ -14,7 +14,7 @@ use model::{Kind, Name, policy::Reference, route::RouteTimeout};
 use panics::Operation;
 use policy::{
     BuildContext, BuildResult, Declaration, Exchange, Explain, Policy, PolicyType, Reason, Refusal,
-    ResponseBody, Stage, Verdict, Violations,
+    ResponseBody, Review, Stage, Verdict, Violations,
     credential_source::CredentialSource,
     facts,
     message::{header_map::AppendLine, headers},
@@ -80,6 +80,11 @@ impl PolicyType for ForwardAuthPolicy {
         let identity = shared.compile(context.name, &mut violations);
         let (service, decisions) = violations.require(compiled)?;
         Ok(Arc::new(ForwardAuthPolicy(Arc::new(ForwardAuth { identity, service, decisions }))))
+    }
+
+    fn review(WithShared(spec, shared): &Self::Spec, review: &mut Review) {
+        spec.review(&shared.named_claims(), review);
+        shared.review(review);
     }
 
     fn references(WithShared(spec, _): &Self::Spec) -> Vec<Reference> {

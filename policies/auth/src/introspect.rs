@@ -18,7 +18,7 @@ use model::{
 };
 use policy::{
     BuildContext, BuildResult, Declaration, Error, Exchange, Policy, PolicyType, ProviderOutage, Reason,
-    Refusal, Stage, StartContext, Verdict, Violations,
+    Refusal, Review, Stage, StartContext, Verdict, Violations,
     authenticator::{Authenticator, Fit},
     credential_source::CredentialSource,
 };
@@ -74,6 +74,10 @@ impl PolicyType for IntrospectPolicy {
         let identity = shared.compile(context.name, &mut violations);
         let introspect = spec.compile(identity, context, &mut violations);
         Ok(Arc::new(IntrospectPolicy(Arc::new(violations.require(introspect)?))))
+    }
+
+    fn review(WithShared(_, shared): &Self::Spec, review: &mut Review) {
+        shared.review(review);
     }
 
     fn references(WithShared(spec, _): &Self::Spec) -> Vec<Reference> {

@@ -20,7 +20,7 @@ use model::{
 };
 use policy::{
     BuildContext, BuildResult, Declaration, Error, Exchange, Policy, PolicyRoute, PolicyType, ProviderOutage,
-    Reason, Refusal, Stage, StartContext, Verdict, Violations,
+    Reason, Refusal, Review, Stage, StartContext, Verdict, Violations,
     authenticator::{Authenticator, Fit},
     caller::CallerFact,
     credential_source::CredentialSource,
@@ -93,6 +93,11 @@ impl PolicyType for JwtPolicy {
         let number = NEXT_NUMBER.fetch_add(1, Relaxed);
         let waits_for_keys = !context.is_shadow || context.is_trial();
         Ok(Arc::new(JwtPolicy(Arc::new(Jwt { number, rules, identity, providers, waits_for_keys }))))
+    }
+
+    fn review(WithShared(spec, shared): &Self::Spec, review: &mut Review) {
+        spec.review(review);
+        shared.review(review);
     }
 
     fn references(WithShared(spec, _): &Self::Spec) -> Vec<Reference> {

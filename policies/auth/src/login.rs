@@ -38,7 +38,7 @@ use model::{
 };
 use policy::{
     BuildContext, BuildResult, Declaration, Error, Exchange, Policy, PolicyRoute, PolicyType, ProviderOutage,
-    Reason, Refusal, ResponseBody, Stage, StartContext, StateMap, Verdict, Violations,
+    Reason, Refusal, ResponseBody, Review, Stage, StartContext, StateMap, Verdict, Violations,
     authenticator::{Authenticator, Fit},
     caller::AccessToken,
     cluster::{Cluster, ControlPlane},
@@ -132,6 +132,11 @@ impl PolicyType for LoginPolicy {
         let identity = shared.compile(context.name, &mut violations);
         let login = spec.compile(identity, context, &mut violations);
         Ok(Arc::new(LoginPolicy(Arc::new(violations.require(login)?))))
+    }
+
+    fn review(WithShared(spec, shared): &Self::Spec, review: &mut Review) {
+        spec.review(&shared.named_claims(), review);
+        shared.review(review);
     }
 
     fn references(WithShared(spec, _): &Self::Spec) -> Vec<Reference> {

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use cache::status::CACHE_STATUS;
 use policy::{
-    BuildContext, BuildResult, Declaration, Error, Exchange, LogField, Policy, PolicyType, Refusal, Shadow,
-    Stage, StartContext, StateMap, Verdict, Violations,
+    BuildContext, BuildResult, Declaration, Error, Exchange, LogField, Policy, PolicyType, Refusal, Review,
+    Shadow, Stage, StartContext, StateMap, Verdict, Violations,
     admin::Endpoint,
     caller::CallerFact,
     cluster::{Cluster, ControlPlane},
@@ -42,6 +42,10 @@ impl PolicyType for CachePolicy {
         let (counts, node) = (context.stats.extension(), context.state());
         let cache = Cache { name: context.name.clone(), version, settings, counts, node };
         Ok(Arc::new(CachePolicy(Arc::new(cache))))
+    }
+
+    fn review(spec: &Spec, review: &mut Review) {
+        spec.review(review);
     }
 
     fn start(node: &mut StartContext<'_>) -> Result<(), Error> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cache::{Cookies, Rules};
 use http::HeaderName;
-use policy::{Dependence, OneOrList, Violations, message::changes};
+use policy::{Dependence, OneOrList, Review, Violations, message::changes};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -196,13 +196,28 @@ fn yes() -> bool {
 }
 
 impl Spec {
+    /// Refuses fields without effect.
+    pub(crate) fn review(&self, review: &mut Review) {
+        self.query.review(review);
+        review.refuse_wildcards("tags", &self.tags);
+        if self.by.0.iter().any(|owner| matches!(owner, StoredFor::Header(name) if name.contains('*'))) {
+            review.refuse("by", "`*` is not a wildcard here: list each header");
+        }
+        if self.overrides && self.heuristic > 0.0 {
+            review.refuse("heuristic", "has no effect, because `override` uses only `ttl`: remove it");
+        }
+        if self.on_partition == OnPartition::Serve && self.partition_after != partition_after_default() {
+            review.refuse("partition_after", "has no effect: set `on_partition: revalidate`, or remove it");
+        }
+    }
+
     /// Reports fields that contradict each other.
     fn check(&self, violations: &mut Violations) {
         if self.overrides && self.ttl.is_empty() {
             let message = "needs ttl: without it, no response would be stored";
             violations.add("override", message.to_owned());
         }
-        if !self.query.ignore.is_empty() && !self.query.only.is_empty() {
+        if !self.query.ignore.is_empty() && self.query.only.as_ref().is_some_and(|only| !only.is_empty()) {
             let message = "excludes only: name the parameters that count, or the others";
             violations.add("query.ignore", message.to_owned());
         }

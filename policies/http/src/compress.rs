@@ -16,7 +16,7 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use http_body::Body;
 use policy::{
     BuildContext, BuildResult, Declaration, Error, Exchange, Policy, PolicyType, Refusal, ResponseBody,
-    ResponseFacts, ResponseHook, Shadow, Stage, StartContext, Verdict, Violations,
+    ResponseFacts, ResponseHook, Review, Shadow, Stage, StartContext, Verdict, Violations,
     message::{
         changed_body::{DIGEST_HEADERS, counts_bytes, has_whole_body, map_tags},
         encoded::Form,
@@ -102,6 +102,16 @@ impl PolicyType for Compress {
         let Spec { encodings, levels, min_size, .. } = spec;
         let settings = Arc::new(Settings { encodings, levels, types, min_size, budgets: context.state() });
         Ok(Arc::new(Compress { settings }))
+    }
+
+    fn review(spec: &Spec, review: &mut Review) {
+        for encoding in encodings_default() {
+            let has_level = spec.levels.get(encoding) != Levels::default().get(encoding);
+            if has_level && !spec.encodings.contains(&encoding) {
+                let name = encoding.name();
+                review.refuse(format!("levels.{name}"), format!("has no effect: add {name} to `encodings`"));
+            }
+        }
     }
 
     fn start(node: &mut StartContext<'_>) -> Result<(), Error> {

@@ -200,6 +200,26 @@ impl PolicyType for Cors {
                            allow no headers by default: write `headers: [content-type]`, or `headers: []`";
             review.warn("headers", message);
         }
+
+        let allows_all =
+            spec.origins.iter().any(|origin| matches!(origin, OriginSpec::Text(text) if text == "*"));
+        if allows_all && spec.foreign == Foreign::Refuse {
+            review.refuse("foreign", "has no effect, because `*` allows all origins: list the origins");
+        }
+
+        if let Some(methods) = &spec.methods
+            && !methods.iter().any(|method| method == "*")
+        {
+            review.refuse_unused_methods("methods", methods);
+        }
+
+        // The Gateway API permits such names, so a refusal would close valid HTTPRoutes.
+        let headers = spec.headers.as_deref().unwrap_or_default();
+        for (field, names) in [("headers", headers), ("expose", spec.expose.as_slice())] {
+            if let Some(name) = names.iter().find(|name| name.contains('*') && *name != "*") {
+                review.warn(field, format!("browsers don't read {name} as a wildcard: list each name"));
+            }
+        }
     }
 }
 

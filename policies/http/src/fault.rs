@@ -20,7 +20,7 @@ use model::{
 };
 use policy::{
     BuildContext, BuildResult, Declaration, Error, Exchange, Policy, PolicyType, Purpose, Refusal,
-    ResponseBody, Stage, StartContext, Verdict, Violations,
+    ResponseBody, Review, Stage, StartContext, Verdict, Violations,
     message::{
         grpc::{GRPC_MESSAGE, GRPC_STATUS},
         matcher::{CompiledMatch, Head},
@@ -166,6 +166,10 @@ impl PolicyType for FaultInjection {
             panic: spec.panic,
             delays: context.state(),
         }))
+    }
+
+    fn review(spec: &Spec, review: &mut Review) {
+        review.refuse_unused_methods("match.methods", &spec.conditions.methods);
     }
 
     fn start(node: &mut StartContext<'_>) -> Result<(), Error> {

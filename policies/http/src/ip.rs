@@ -5,8 +5,8 @@ use std::sync::Arc;
 use base::cidr::Cidr;
 use model::Code;
 use policy::{
-    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Stage, Verdict,
-    Violations,
+    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Reason, Refusal, Review, Stage,
+    Verdict, Violations,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -18,9 +18,9 @@ use crate::reasons;
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
     /// Accept only these addresses and CIDR ranges. The default is all addresses.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "policy::not_null")]
     #[schemars(extend("x-text" = "plain"))]
-    allow: Vec<String>,
+    allow: Option<Vec<String>>,
     /// Refuse these addresses and CIDR ranges, even if `allow` has them.
     #[serde(default)]
     #[schemars(extend("x-text" = "plain"))]
@@ -41,13 +41,35 @@ impl PolicyType for Ip {
 
     fn build(spec: Spec, _: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
-        if spec.allow.is_empty() && spec.deny.is_empty() {
+        let allow = spec.allow.unwrap_or_default();
+        if allow.is_empty() && spec.deny.is_empty() {
             violations.add("", "needs allow or deny, or both".to_owned());
         }
-        let allow = violations.parse_each("allow", &spec.allow, str::parse::<Cidr>);
+        let allow = violations.parse_each("allow", &allow, str::parse::<Cidr>);
         let deny = violations.parse_each("deny", &spec.deny, str::parse::<Cidr>);
         violations.into_result()?;
         Ok(Arc::new(Ip { allow: allow.into(), deny: deny.into() }))
+    }
+
+    fn review(spec: &Spec, review: &mut Review) {
+        let Some(allow) = &spec.allow else { return };
+        if allow.is_empty() {
+            review.refuse("allow", "an empty list would allow all addresses: add one, or remove the field");
+            return;
+        }
+
+        // Denying an allowed range, or a part of it, is a normal way to block a client.
+        let deny: Vec<Cidr> = spec.deny.iter().filter_map(|range| range.parse().ok()).collect();
+        let allow: Vec<Cidr> = allow.iter().filter_map(|range| range.parse().ok()).collect();
+        for allowed in &allow {
+            if let Some(denied) = deny.iter().find(|denied| denied.is_wider_than(allowed)) {
+                let message = format!(
+                    "{allowed} has no effect, because {denied} in `deny` wins: remove one of them. \
+                     `allow` alone refuses all other addresses"
+                );
+                review.refuse("allow", message);
+            }
+        }
     }
 }
 

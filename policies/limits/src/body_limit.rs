@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
-use policy::{BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Refusal, Stage, Verdict};
+use policy::{
+    BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Refusal, Review, Stage, Verdict,
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -31,6 +33,13 @@ impl PolicyType for BodyLimit {
 
     fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
         Ok(Arc::new(BodyLimit { bytes_max: spec.max, is_shadow: context.is_shadow }))
+    }
+
+    fn review(spec: &Spec, review: &mut Review) {
+        // In nginx and Traefik, 0 turns the limit off.
+        if spec.max == 0 {
+            review.warn("max", "0 refuses every request with a body: for no limit, remove the policy");
+        }
     }
 }
 

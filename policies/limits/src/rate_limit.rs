@@ -20,7 +20,9 @@ use std::{borrow::Cow, sync::Arc, time::Duration};
 use http::HeaderValue;
 use limits::{Decision, Key, KeyName, LimitName, Request, Rule, Timestamp};
 use model::{Code, Name, usage::period_key};
-use policy::{BodyUse, BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Refusal, Stage};
+use policy::{
+    BodyUse, BuildContext, BuildResult, Declaration, Exchange, Policy, PolicyType, Refusal, Review, Stage,
+};
 
 use self::{
     calendar::Calendar,
@@ -140,6 +142,10 @@ impl PolicyType for RateLimit {
     fn build(spec: Self::Spec, context: BuildContext<'_>) -> BuildResult {
         Ok(spec.compile(context)?.into_policy())
     }
+
+    fn review(spec: &Self::Spec, review: &mut Review) {
+        spec.review(review);
+    }
 }
 
 /// The policy type `quota`: a [`RateLimit`] over calendar periods.
@@ -154,6 +160,10 @@ impl PolicyType for QuotaType {
 
     fn build(spec: Self::Spec, context: BuildContext<'_>) -> BuildResult {
         Ok(spec.compile(context)?.into_policy())
+    }
+
+    fn review(spec: &Self::Spec, review: &mut Review) {
+        spec.review(review);
     }
 }
 

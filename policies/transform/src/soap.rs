@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use formats::SoapVersion;
 use model::{Violation, policy::Reference};
-use policy::{BuildContext, BuildResult, PolicyType, Stage};
+use policy::{BuildContext, BuildResult, PolicyType, Review, Stage};
 use schemars::JsonSchema;
 use serde::{Deserialize, de::DeserializeOwned};
 
@@ -97,5 +97,17 @@ impl PolicyType for Soap {
             response.unwrap_envelope(version, &namespaces);
         }
         transform::compile(transform::Spec { request, response }, Some(head), context)
+    }
+
+    fn review(spec: &Spec, review: &mut Review) {
+        if let Some(request) = &spec.request {
+            request.review(review);
+            if request.converts_to_json_or_form() {
+                review.refuse("request.to", "has no effect, because SOAP envelopes are XML: remove it");
+            }
+        }
+        if let Some(response) = &spec.response {
+            response.review(review);
+        }
     }
 }

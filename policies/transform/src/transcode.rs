@@ -12,7 +12,7 @@ use http::{HeaderValue, Method, StatusCode, header};
 use model::{Code, Config, Kind, Name, policy::Reference};
 use policy::{
     BuildContext, BuildResult, Content, Declaration, Exchange, Operations, Policy, PolicyType, Reason,
-    Refusal, Stage, Upload, Verdict, Violations,
+    Refusal, Review, Stage, Upload, Verdict, Violations,
     helper::{self, Waiter},
     message::{
         decoding::{BodyEncoding, DecodeError},
@@ -142,6 +142,12 @@ impl PolicyType for Transcode {
             style,
             bytes_max: usize::try_from(spec.max).unwrap_or(usize::MAX),
         }))
+    }
+
+    fn review(spec: &Spec, review: &mut Review) {
+        if spec.base.contains('*') {
+            review.refuse("base", "`*` is not a wildcard here: write only the prefix, such as /v1");
+        }
     }
 
     fn references(spec: &Spec) -> Vec<Reference> {

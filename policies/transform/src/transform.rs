@@ -15,7 +15,7 @@ use http::{HeaderValue, Method, StatusCode, header};
 use model::{Code, Name, policy::Reference};
 use policy::{
     BuildContext, BuildResult, Content, DIAGNOSTIC, Declaration, Error, Exchange, FieldNames, Policy,
-    PolicyType, Reason, Refusal, Stage, StartContext, Upload, Verdict, Violations,
+    PolicyType, Reason, Refusal, Review, Stage, StartContext, Upload, Verdict, Violations,
     facts::{self, MessageFacts, RequestCopy},
     helper,
     message::new_body::{ChangeVersion, correct_request},
@@ -57,6 +57,15 @@ impl PolicyType for Transform {
 
     fn build(spec: Spec, context: BuildContext<'_>) -> BuildResult {
         compile(spec, None, context)
+    }
+
+    fn review(spec: &Spec, review: &mut Review) {
+        if let Some(request) = &spec.request {
+            request.review(review);
+        }
+        if let Some(response) = &spec.response {
+            response.review(review);
+        }
     }
 
     fn references(spec: &Spec) -> Vec<Reference> {

@@ -11,7 +11,7 @@ use http::{HeaderMap, HeaderName, StatusCode, header};
 use model::{Code, Config, Kind, Name, policy::Reference};
 use policy::{
     BuildContext, BuildResult, Content, Declaration, Exchange, FieldNames, Policy, PolicyType, Refusal,
-    Stage, Verdict, Violations, credential_source,
+    Review, Stage, Verdict, Violations, credential_source,
     message::{
         decoding::{BodyEncoding, DecodeError},
         headers,
@@ -95,6 +95,12 @@ impl PolicyType for Validate {
             bytes_max: usize::try_from(spec.max).unwrap_or(usize::MAX),
             stats: context.stats.clone(),
         }))
+    }
+
+    fn review(spec: &Spec, review: &mut Review) {
+        if spec.base.as_ref().is_some_and(|base| base.contains('*')) {
+            review.refuse("base", "`*` is not a wildcard here: write only the prefix, such as /v1");
+        }
     }
 
     fn references(spec: &Spec) -> Vec<Reference> {

@@ -24,6 +24,27 @@ impl Review {
         self.warnings.push(Violation { path: path.into(), message: message.into() });
     }
 
+    /// Refuses each name with a `*` in the list at `path`, whose names are compared exactly.
+    pub fn refuse_wildcards(&mut self, path: &str, names: &[String]) {
+        for (index, name) in names.iter().enumerate() {
+            if name.contains('*') {
+                self.refuse(format!("{path}[{index}]"), "`*` is not a wildcard here: list each name");
+            }
+        }
+    }
+
+    /// Refuses the entries of the list at `path` that are not the method of any request.
+    pub fn refuse_unused_methods(&mut self, path: &str, methods: &[String]) {
+        for (index, method) in methods.iter().enumerate() {
+            if matches!(method.as_str(), "ANY" | "ALL") || method.contains(['*', '|']) {
+                let message = format!("{method} is not a wildcard here: list each method");
+                self.refuse(format!("{path}[{index}]"), message);
+            } else if *method != method.to_ascii_uppercase() {
+                self.refuse(format!("{path}[{index}]"), "methods are case-sensitive: write upper case");
+            }
+        }
+    }
+
     /// Adds the review of the object at `parent`.
     fn append(&mut self, parent: &str, other: Self) {
         let with_parent = |Violation { path, message }: Violation| {

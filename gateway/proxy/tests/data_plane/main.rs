@@ -51,6 +51,7 @@ mod login;
 mod logins;
 mod mirror;
 mod panics;
+mod policy_reviews;
 mod provider_tokens;
 mod proxy;
 mod proxy_protocol;

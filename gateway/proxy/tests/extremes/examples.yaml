@@ -131,6 +131,12 @@ examples:
     - {type: introspect, issuer: "https://a1", internal_url: "http://$ORIGIN", client: {id: a1, secret: a1}}
     - {type: login, issuer: "https://a1", internal_url: "http://$ORIGIN", client: {id: a1, secret: a1}}
     - {type: login, issuer: "http://$ORIGIN", client: {id: a1, secret: a1}, session: {domain: a1.example}}
+    - type: login
+      issuer: http://$ORIGIN
+      client: {id: a1, secret: a1}
+      session: {idle: 1h, lifetime: 365d}
+    - {type: api-key}
+    - {type: api-key, on_partition: deny, partition_after: 1m}
     - {type: any-of, policies: [a1]}
     - {type: forward-auth, upstream: a1}
     - {type: forward-auth, upstream: a1, send: [a1], cache: {by: [a1], ttl: 1m}}
@@ -163,6 +169,7 @@ examples:
     - {type: ext-proc, upstream: processor, timeout: 10ms, on_failure: open}
     - {type: cache, public: true, ttl: {"200": 1m}}
     - {type: cache, public: true, heuristic: 0.1}
+    - {type: cache, public: true, ttl: 1m, on_partition: revalidate, partition_after: 1m}
     - {type: waf, shadow: false, rules: a1, except: [{rules: [1], target: "ARGS:a1"}]}
     - {type: waf, shadow: false, rules: a1, except: [{tag: a1}]}
     - {type: validate, schema: a1}

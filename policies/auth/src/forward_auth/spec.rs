@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use http::{HeaderName, Uri};
 use model::Name;
-use policy::{Violations, message::changes};
+use policy::{Review, Violations, message::changes};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -79,6 +79,28 @@ impl OwnFields for Spec {
 }
 
 impl Spec {
+    /// Refuses fields without effect. The expressions of the policy read `used_claims`.
+    pub(super) fn review(&self, used_claims: &[String], review: &mut Review) {
+        review.refuse_wildcards("send", self.send.as_deref().unwrap_or_default());
+        review.refuse_wildcards("take", &self.take);
+        review.refuse_wildcards("client_headers", &self.client_headers);
+
+        for claim in used_claims {
+            if !self.take.iter().any(|header| header.to_ascii_lowercase() == *claim) {
+                let message = format!(
+                    "an expression reads the claim {claim}, but claims are only the headers in this list, \
+                     in lower case: add the header, or correct the expression"
+                );
+                review.refuse("take", message);
+            }
+        }
+
+        let is_header = |part: &String| matches!(KeyPart::from_text(part), Some(KeyPart::Header(_)));
+        if self.cache.as_ref().is_some_and(|cache| !cache.by.iter().any(is_header)) {
+            review.refuse("cache.by", "nothing would be cached: add the header with the credential");
+        }
+    }
+
     /// Compiles the config.
     pub(super) fn compile(self, violations: &mut Violations) -> Option<(Service, Option<Decisions>)> {
         let uri =

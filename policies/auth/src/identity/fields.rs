@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use expression::{Program, Scope, Template};
 use http::HeaderName;
 use model::{Name, Violation, document};
-use policy::{PolicySpec, Violations, message::changes};
+use policy::{PolicySpec, Review, Violations, message::changes};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
@@ -96,6 +96,33 @@ pub(crate) fn claims_scope() -> Scope {
 }
 
 impl SharedFields {
+    /// Refuses shared fields without effect.
+    pub(crate) fn review(&self, review: &mut Review) {
+        if matches!(self.on_partition, OnPartition::Serve)
+            && self.partition_after != partition_after_default()
+        {
+            review.refuse("partition_after", "has no effect: set `on_partition: deny`, or remove it");
+        }
+    }
+
+    /// Returns the claims that the expressions read by name. An expression that uses `claims` as a
+    /// whole is left out.
+    pub(crate) fn named_claims(&self) -> Vec<String> {
+        let scope = Scope::new().lookup("claims");
+        let mut names = Vec::new();
+        for text in self.consumer.iter().chain(&self.groups) {
+            if let Ok(program) = Program::compile(text, &scope) {
+                names.extend_from_slice(program.names());
+            }
+        }
+        for text in self.headers.values() {
+            if let Ok(template) = Template::compile(text, &scope) {
+                names.extend_from_slice(template.names());
+            }
+        }
+        names.iter().filter_map(|name| name.key()).map(str::to_owned).collect()
+    }
+
     /// Sets the default of the field `consumer`.
     pub(crate) fn with_consumer(mut self, default: &str) -> Self {
         self.consumer.get_or_insert_with(|| default.to_owned());

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use model::{Config, Kind, Name, policy::Reference};
 use policy::{
-    PolicyRoute, Violations,
+    PolicyRoute, Review, Violations,
     message::oauth::{check_internal_url, replace_origin},
 };
 use schemars::{JsonSchema, Schema};
@@ -111,6 +111,17 @@ fn mark_key_names(schema: &mut Schema) {
 impl OwnFields for Spec {}
 
 impl Spec {
+    /// Reports fields without effect.
+    pub(super) fn review(&self, review: &mut Review) {
+        let fetches_keys = !self.is_own_issuer() && matches!(self.keys, None | Some(KeysSpec::Url(_)));
+        if self.tls.ca.is_some() && !fetches_keys {
+            review.refuse("tls.ca", "has no effect, because the policy fetches no keys: remove it");
+        }
+        if self.audience.iter().any(|audience| audience.contains('*')) {
+            review.warn("audience", "`*` is not a wildcard here: list the exact values of `aud`");
+        }
+    }
+
     /// True if a policy of this cluster issues the tokens.
     pub(super) fn is_own_issuer(&self) -> bool {
         matches!(self.issuer, IssuerSpec::Own(_))

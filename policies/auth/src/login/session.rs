@@ -12,7 +12,7 @@ use serde_json::value::{RawValue, to_raw_value};
 
 /// Claims that are always stored. Revocations match on the first three; the others signal that the
 /// provider omitted the groups.
-const KEPT_CLAIMS: [&str; 5] = ["iss", "sub", "sid", "_claim_names", "hasgroups"];
+pub(super) const KEPT_CLAIMS: [&str; 5] = ["iss", "sub", "sid", "_claim_names", "hasgroups"];
 /// The default lifetime of an access token, in seconds.
 const TOKEN_LIFETIME_S: u64 = 3_600;
 

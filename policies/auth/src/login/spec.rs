@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use model::{duration, rotating_key::SESSION_IDLE_MAX};
 use policy::{
-    BuildContext, Violations,
+    BuildContext, Review, Violations,
     message::{
         host,
         oauth::{check_internal_url, encode_parameters, resolve_url},
@@ -13,7 +13,13 @@ use policy::{
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::{Login, Warnings, cookies::Cookies, refresh::Refreshes, seal::Sealer, session::Rules};
+use super::{
+    Login, Warnings,
+    cookies::Cookies,
+    refresh::Refreshes,
+    seal::Sealer,
+    session::{KEPT_CLAIMS, Rules},
+};
 use crate::{
     identity::{Identity, OwnFields},
     provider::{KeySource, Providers, TlsSpec, client::ClientSpec},
@@ -147,6 +153,24 @@ impl OwnFields for Spec {
 }
 
 impl Spec {
+    /// Refuses fields without effect. The expressions of the policy read `used_claims`.
+    pub(super) fn review(&self, used_claims: &[String], review: &mut Review) {
+        let session = &self.session;
+        if session.idle > session.lifetime && session.idle != SessionSpec::default().idle {
+            let lifetime = duration::format(session.lifetime);
+            let message = format!("has no effect, because sessions end after {lifetime}: raise `lifetime`");
+            review.refuse("session.idle", message);
+        }
+
+        let Some(stored) = &session.claims else { return };
+        review.refuse_wildcards("session.claims", stored);
+        for claim in used_claims {
+            if !stored.contains(claim) && !KEPT_CLAIMS.contains(&claim.as_str()) {
+                review.refuse("session.claims", format!("lacks {claim}, which an expression reads: add it"));
+            }
+        }
+    }
+
     /// Checks the issuer, the scopes and the session.
     fn check(&self, violations: &mut Violations) {
         check_internal_url(self.internal_url.as_deref(), "internal_url", violations);

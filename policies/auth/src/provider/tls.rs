@@ -11,7 +11,7 @@ use serde::Deserialize;
 pub(crate) struct TlsSpec {
     /// The CAs that may sign the provider's certificate, as PEM. By default, the system's CAs.
     #[schemars(extend("x-text" = "plain"))]
-    ca: Option<String>,
+    pub(crate) ca: Option<String>,
 }
 
 impl TlsSpec {

@@ -8,8 +8,8 @@ use jiff::tz::TimeZone;
 use limits::{LimitName, PolicyId, Rule, Scope};
 use model::Name;
 use policy::{
-    BodyUse, BuildContext, Declaration, Exchange, Refusal, Violations, facts::body_scope, message::reading,
-    parse_part,
+    BodyUse, BuildContext, Declaration, Exchange, Refusal, Review, Violations, facts::body_scope,
+    message::reading, parse_part,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer};
@@ -307,6 +307,19 @@ fn number_or_header<'de, D: Deserializer<'de>>(from: D) -> Result<CostSpec, D::E
 }
 
 impl<A> Spec<A> {
+    /// Refuses a default cost that `max` would lower.
+    pub(super) fn review(&self, review: &mut Review) {
+        if let CostSpec::Header(
+            CostSource::RequestHeader(CostFrom { default, max, .. })
+            | CostSource::ResponseHeader(CostFrom { default, max, .. })
+            | CostSource::Expression(CostComputed { default, max, .. }),
+        ) = &self.cost
+            && default > max
+        {
+            review.refuse("cost", format!("the default of {default} would count as {max}: raise `max`"));
+        }
+    }
+
     pub(super) fn compile(self, context: BuildContext<'_>) -> Result<RateLimit, Vec<model::Violation>>
     where
         A: CompileLimit,

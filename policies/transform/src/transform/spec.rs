@@ -7,6 +7,7 @@ use model::{
     policy::Reference,
     route::{HeaderChanges, QueryChanges, ResponseHeaderChanges},
 };
+use policy::Review;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -181,10 +182,40 @@ pub(super) enum Otherwise {
     Pass,
 }
 
+impl EditSpec {
+    /// Refuses wildcards, JSONPath and JSON Pointers, which would be read as names of members.
+    fn review(&self, path: &str, review: &mut Review) {
+        for member in self.remove.iter().chain(self.rename.keys()).chain(self.set.keys()) {
+            let has_wildcard = member.contains('*') && !member.contains("['");
+            if has_wildcard || ["$.", "$[", "/"].iter().any(|start| member.starts_with(start)) {
+                let message = format!(
+                    "{member:?} would be read literally: write a path such as customer.mail or \
+                     items[].price, or ['NAME'] for a literal name"
+                );
+                review.refuse(path, message);
+            }
+        }
+    }
+}
+
 impl RequestSpec {
+    /// Refuses names that would match nothing.
+    pub(crate) fn review(&self, review: &mut Review) {
+        review.refuse_wildcards("request.headers.remove", &self.headers.remove);
+        review.refuse_wildcards("request.query.remove", &self.query.remove);
+        if let Some(edit) = &self.edit {
+            edit.review("request.edit", review);
+        }
+    }
+
     /// Returns the references to secrets.
     pub(crate) fn references(&self) -> Vec<Reference> {
         [self.headers.references("request.headers"), self.query.references("request.query")].concat()
+    }
+
+    /// True if `to` names another format than XML.
+    pub(crate) fn converts_to_json_or_form(&self) -> bool {
+        matches!(self.to, Some(Format::Json | Format::Form))
     }
 
     /// Wraps request bodies in SOAP envelopes.
@@ -196,6 +227,14 @@ impl RequestSpec {
 }
 
 impl MappingSpec {
+    /// Refuses names that would match nothing.
+    pub(crate) fn review(&self, review: &mut Review) {
+        review.refuse_wildcards("response.headers.remove", &self.headers.remove);
+        if let Some(edit) = &self.edit {
+            edit.review("response.edit", review);
+        }
+    }
+
     /// Unwraps response bodies from their SOAP envelopes. By default, they become JSON.
     pub(crate) fn unwrap_envelope(&mut self, version: SoapVersion, namespaces: &BTreeMap<String, String>) {
         self.soap = Some(version);
