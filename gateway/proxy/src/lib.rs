@@ -57,6 +57,7 @@ pub use plan::{
     Plan,
     certificates::certificate_warnings,
     check::{check, check_applied},
+    outranked::LostRequests,
     sinks::Webhook,
 };
 pub use proxy::sinks::webhook::{WEBHOOK_TIMEOUT, WebhookFailure};

@@ -15,6 +15,7 @@ mod lost_hosts;
 pub(crate) mod metrics;
 mod needs;
 pub(crate) mod new_path;
+pub(crate) mod outranked;
 mod own_routes;
 mod passed_canary;
 pub(crate) mod paths;

@@ -89,7 +89,7 @@ impl Plan {
         )
     }
 
-    fn matched(&self, head: &Head<'_>) -> Option<Matched<'_>> {
+    pub(super) fn matched(&self, head: &Head<'_>) -> Option<Matched<'_>> {
         self.find(head, head.path, &mut Reading::default()).ok().map(|(matched, _)| matched)
     }
 }
@@ -131,7 +131,7 @@ fn most_frequent<T>(mut pairs: Vec<T>, share: fn(&T) -> f64) -> Vec<T> {
 
 /// A way to keep clients out. Policies with the same protection can replace each other.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Protection {
+pub(super) enum Protection {
     /// Anonymous requests are refused.
     Caller,
     /// A policy of this stage has entries in this field: `allow` or `deny`.
@@ -145,7 +145,7 @@ enum Protection {
 /// The protections of a request, each with the policies that give it.
 type Protections = BTreeMap<Protection, BTreeSet<Name>>;
 
-fn protections(policies: &Affected<'_>, matched: Matched<'_>) -> Protections {
+pub(super) fn protections(policies: &Affected<'_>, matched: Matched<'_>) -> Protections {
     let mut found = Protections::new();
     for name in matched.policies() {
         let stage = policies.kinds.enforcing_stage(name);
@@ -170,7 +170,7 @@ fn protections(policies: &Affected<'_>, matched: Matched<'_>) -> Protections {
 }
 
 /// Returns the policies whose protection is lost without a replacement.
-fn find_lost(before: Protections, after: &Protections) -> Vec<Name> {
+pub(super) fn find_lost(before: Protections, after: &Protections) -> Vec<Name> {
     let lost = before.into_iter().flat_map(|(protection, mut names)| {
         let needed = if matches!(protection, Protection::Caller) { 1 } else { names.len() };
         if let Some(kept) = after.get(&protection) {

@@ -254,6 +254,11 @@ impl CompiledRoute {
         self.matches.get(index)?.path.prefix()
     }
 
+    /// Returns the config from which the route was compiled.
+    pub(crate) fn spec(&self) -> &Route {
+        &self.spec
+    }
+
     /// Returns the hosts as configured. If there are none, returns one empty pattern, which matches
     /// all hosts.
     pub(crate) fn hosts(&self) -> impl Iterator<Item = &str> {

@@ -1,5 +1,5 @@
 //! Warns about changes that expose an operation at a second, less protected address, about
-//! requirements that miss their requests, and about hosts that lose their certificate.
+//! routes and requirements that miss their requests, and about hosts that lose their certificate.
 
 use std::{cell::LazyCell, collections::BTreeSet, sync::Arc};
 
@@ -15,7 +15,7 @@ use model::{Config, Kind, Name, Op, Requirement, Route};
 use policy::{Operations, Stage};
 
 use crate::plan::{
-    Matched, Plan, affected::Affected, cancelled_fields, combinations, idle_caches, needs,
+    Matched, Plan, affected::Affected, cancelled_fields, combinations, idle_caches, needs, outranked,
     required::bypasses, route::PolicyKinds, shared_keys, shared_limits,
 };
 
@@ -48,6 +48,11 @@ impl Plan {
             }
         }
         let mut warnings = Vec::from_iter(warnings);
+        if !affected.routes.is_empty() {
+            let selected = affected.routes.iter().map(|(name, _)| *name).collect();
+            let lost = outranked::find(&routed, &affected, &selected);
+            warnings.splice(..0, lost.iter().take(ROUTES_MAX).map(outranked::LostRequests::warning));
+        }
         // Only TCP routes get around a requirement for all requests.
         let has_gaps =
             |one: &Requirement| one.listed_shares().next().is_some() || !after.tcp_routes.is_empty();

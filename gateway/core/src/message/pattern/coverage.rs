@@ -1,4 +1,4 @@
-//! Compares a path pattern with all paths of an operation.
+//! Compares a path pattern with all paths of an operation, or with another pattern.
 
 use http::Method;
 
@@ -27,6 +27,27 @@ pub enum Coverage {
 }
 
 impl PathPattern {
+    /// Returns a text with which all matching paths begin, apart from its case.
+    pub fn start(&self) -> &str {
+        match self {
+            Self::Exact(text) | Self::Prefix(text) => text,
+            Self::Template(template) => template.text.split(['{', '%']).next().unwrap_or_default(),
+            Self::Regex(regex) => &regex.prefix,
+        }
+    }
+
+    /// False if a quick look shows that no path matches both patterns.
+    pub fn may_overlap(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Prefix(own), Self::Prefix(theirs)) => self.matches(theirs) || other.matches(own),
+            (Self::Template(own), Self::Template(theirs)) => {
+                let mut pairs = own.segments.iter().zip(&theirs.segments);
+                pairs.all(|(a, b)| a == b || a.literal().is_none() || b.literal().is_none())
+            }
+            _ => self.start().bytes().zip(other.start().bytes()).all(|(a, b)| a.eq_ignore_ascii_case(&b)),
+        }
+    }
+
     /// Returns whether none, some or all of `paths` match. They have the form of
     /// [`Address::paths`].
     pub fn coverage(&self, paths: &str) -> Coverage {

@@ -22,13 +22,17 @@ use regex_syntax::hir::{Hir, HirKind};
 use crate::plan::required::{self, ways::translate};
 
 /// The host of requests for routes without hosts (RFC 6761, section 6.4).
-pub(super) const ANY_HOST: &str = "any.invalid";
+pub(in crate::plan) const ANY_HOST: &str = "any.invalid";
 /// The value of path variables, and of headers and parameters that only need to be present.
 pub(in crate::plan) const ANY_VALUE: &str = "1";
 /// The maximum number of (route, share of a requirement) pairs that get requests.
 const SHARES_MAX: usize = 10_000;
 /// The maximum size of the text for a repetition in a regular expression.
 const EXAMPLE_BYTES_MAX: usize = 1_024;
+/// The number of different examples that are made from a regular expression.
+const VARIANTS: usize = 12;
+/// A path segment that no config is likely to name.
+const RARE_VALUE: &str = "x-1.y";
 
 /// Calls `visit` with requests for each match of each touched route, old and new. Their weight is 0.
 pub(super) fn for_each(before: &Config, after: &Config, mut visit: impl FnMut(&RecentRequest)) {
@@ -116,8 +120,38 @@ fn matching_paths(condition: Option<&PathMatch>) -> Vec<String> {
         Some(PathMatch::Prefix(prefix)) => paths_with_prefix(prefix),
         Some(PathMatch::Exact(path)) => vec![path.clone()],
         Some(PathMatch::Template(template)) => Vec::from_iter(translate("", template, template)),
-        Some(PathMatch::Regex(regex)) => Vec::from_iter(matching_text(regex)),
+        Some(PathMatch::Regex(regex)) => regex_paths(regex, 1),
     }
+}
+
+/// Returns paths that differ as much as a condition allows. Some may not meet the condition.
+pub(in crate::plan) fn varied_paths(condition: Option<&PathMatch>) -> Vec<String> {
+    let mut paths = match condition {
+        Some(PathMatch::Regex(regex)) => regex_paths(regex, VARIANTS),
+        _ => matching_paths(condition),
+    };
+    if let Some(first) = paths.first() {
+        let rare = with_rare_values(first);
+        let deep = format!("{}/{RARE_VALUE}/{RARE_VALUE}", first.trim_end_matches('/'));
+        paths.extend([rare, deep]);
+    }
+
+    let mut seen = BTreeSet::new();
+    paths.retain(|path| seen.insert(path.clone()));
+    paths
+}
+
+/// Replaces the invented values in a path, which can equal the literals of a route by chance.
+pub(in crate::plan) fn with_rare_values(path: &str) -> String {
+    let segments = path.split('/').map(|segment| if segment == ANY_VALUE { RARE_VALUE } else { segment });
+    segments.collect::<Vec<_>>().join("/")
+}
+
+fn regex_paths(regex: &str, variants: usize) -> Vec<String> {
+    let Ok(hir) = regex_syntax::parse(regex) else { return Vec::new() };
+    let texts = (0..variants).filter_map(|variant| example(&hir, variant));
+    // A leading `.*` must match the first slash.
+    texts.map(|text| if text.starts_with('/') { text } else { format!("/{text}") }).collect()
 }
 
 /// Returns the prefix and a path below it, because an exact route may take the prefix itself.
@@ -164,23 +198,30 @@ fn matching_value(condition: &ValueMatch) -> Option<Option<String>> {
 
 /// Returns a short text that a regular expression matches, apart from assertions such as `\b`.
 fn matching_text(regex: &str) -> Option<String> {
-    example(&regex_syntax::parse(regex).ok()?)
+    example(&regex_syntax::parse(regex).ok()?, 0)
 }
 
-fn example(hir: &Hir) -> Option<String> {
+/// Each `variant` chooses other characters, alternatives and numbers of repetitions.
+fn example(hir: &Hir, variant: usize) -> Option<String> {
     match hir.kind() {
         HirKind::Empty | HirKind::Look(_) => Some(String::new()),
         HirKind::Literal(literal) => String::from_utf8(literal.0.to_vec()).ok(),
         HirKind::Class(class) => {
             let contains = |byte: &u8| class_contains(class, *byte);
-            (b'a'..=b'z').chain(b'!'..=b'~').find(contains).map(|byte| char::from(byte).to_string())
+            let bytes = b"a0Z-".iter().copied().chain(b'b'..=b'z').chain(b'!'..=b'~');
+            bytes.filter(contains).cycle().nth(variant).map(|byte| char::from(byte).to_string())
         }
         HirKind::Repetition(repetition) => {
-            let (text, count) = (example(&repetition.sub)?, repetition.min.max(1) as usize);
+            let text = example(&repetition.sub, variant)?;
+            let counts = [repetition.min.max(1), repetition.min, repetition.min.saturating_add(2)];
+            let count = counts[variant % counts.len()].min(repetition.max.unwrap_or(u32::MAX)) as usize;
             (text.len().saturating_mul(count) <= EXAMPLE_BYTES_MAX).then(|| text.repeat(count))
         }
-        HirKind::Capture(capture) => example(&capture.sub),
-        HirKind::Concat(parts) => parts.iter().map(example).collect(),
-        HirKind::Alternation(choices) => choices.iter().find_map(example),
+        HirKind::Capture(capture) => example(&capture.sub, variant),
+        HirKind::Concat(parts) => parts.iter().map(|part| example(part, variant)).collect(),
+        HirKind::Alternation(choices) => {
+            let mut rotated = choices.iter().cycle().skip(variant).take(choices.len());
+            rotated.find_map(|choice| example(choice, variant))
+        }
     }
 }

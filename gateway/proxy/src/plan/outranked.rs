@@ -1,0 +1,240 @@
+//! Finds the routes that don't get the requests that they seem to match. It invents requests that
+//! two routes match, and asks the router which route wins.
+
+mod claim;
+mod overlaps;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gateway_core::message::matcher::Head;
+use model::{Name, route::PathMatch};
+
+use self::{claim::Claim, overlaps::ClaimIndex};
+use crate::plan::{
+    Matched, Plan,
+    affected::Affected,
+    reroutes::{find_lost, invented::ANY_HOST, protections},
+    route::PolicyKinds,
+};
+
+/// The number of pairs can be quadratic, so the search has a budget. One step is a look at a pair.
+const STEPS_MAX: usize = 2_000_000;
+/// The cost of an invented path, in steps.
+const STEPS_PER_PATH: usize = 10;
+/// At most this many unchanged routes are tested for whether they still get any request.
+const UNCHANGED_MAX: usize = 100;
+
+/// Requests that a route does not get.
+#[derive(Debug, Clone)]
+pub struct LostRequests {
+    /// The route that seems to match the requests.
+    pub route: Name,
+    /// The route that takes the requests, if it lacks the protection of `route`.
+    pub open_route: Option<Name>,
+    /// True if `open_route` takes them with a regular expression.
+    pub is_by_regex: bool,
+    /// The problem, with an example request.
+    pub what: String,
+    /// What to do.
+    pub next: &'static str,
+}
+
+impl LostRequests {
+    fn new(claim: &Claim<'_>, what: String, next: &'static str) -> Self {
+        Self { route: claim.route.name.clone(), open_route: None, is_by_regex: false, what, next }
+    }
+
+    /// Returns the problem and the advice as one text.
+    pub fn warning(&self) -> String {
+        format!("{}: {}", self.what, self.next)
+    }
+}
+
+impl Plan {
+    /// Returns the requests that the selected routes lose, or take from other routes.
+    pub fn lost_requests(&self, selected: &BTreeSet<&Name>) -> Vec<LostRequests> {
+        let kinds = PolicyKinds { catalog: &self.catalog, config: &self.config };
+        find(self, &Affected::new(kinds, &[], Some(self)), selected)
+    }
+
+    /// Like [`Plan::lost_requests`], but looks only for lost protections, which is much faster.
+    pub fn unprotected_requests(&self, selected: &BTreeSet<&Name>) -> Vec<LostRequests> {
+        let kinds = PolicyKinds { catalog: &self.catalog, config: &self.config };
+        let policies = Affected::new(kinds, &[], Some(self));
+        let mut search = Search { plan: self, policies: &policies, steps: 0 };
+        search.find_all_unprotected(&overlaps::related_claims(self, selected))
+    }
+}
+
+/// Like [`Plan::lost_requests`], for a Plan whose policies are not installed. Lost protections come
+/// first.
+pub(super) fn find(plan: &Plan, policies: &Affected<'_>, selected: &BTreeSet<&Name>) -> Vec<LostRequests> {
+    let claims = overlaps::related_claims(plan, selected);
+    let mut search = Search { plan, policies, steps: 0 };
+    let mut found = search.find_all_unprotected(&claims);
+    let reported: BTreeSet<Name> = found.iter().map(|lost| lost.route.clone()).collect();
+
+    let routes = claims.chunk_by(|one, other| one.route.name == other.route.name);
+    let (changed, unchanged): (Vec<_>, Vec<_>) = routes.partition(|claims| claims[0].is_selected);
+    found.extend(changed.iter().copied().flatten().filter_map(find_plain_regex));
+    for claims in changed.into_iter().chain(unchanged.into_iter().take(UNCHANGED_MAX)) {
+        if !reported.contains(&claims[0].route.name) {
+            found.extend(find_unreachable(plan, claims, selected));
+        }
+    }
+
+    // A route with several hosts has each finding once for each host.
+    found.dedup_by(|one, other| one.what == other.what);
+    found
+}
+
+/// The search for requests that a less protected route takes.
+struct Search<'p, 'c> {
+    plan: &'p Plan,
+    policies: &'p Affected<'c>,
+    steps: usize,
+}
+
+impl Search<'_, '_> {
+    fn find_all_unprotected(&mut self, claims: &[Claim<'_>]) -> Vec<LostRequests> {
+        // The claims of a group have the same rivals.
+        let mut groups = BTreeMap::<_, Vec<&Claim<'_>>>::new();
+        for claim in claims.iter().filter(|claim| claim.may_protect()) {
+            let key = (claim.host, claim.path().start(), &claim.route.spec().policies, claim.denies());
+            groups.entry(key).or_default().push(claim);
+        }
+        if groups.is_empty() {
+            return Vec::new();
+        }
+
+        let index = ClaimIndex::new(claims);
+        let mut found = Vec::new();
+        for group in groups.values() {
+            let first = group[0];
+            let mut rivals = index.overlapping(first);
+            self.steps += rivals.len();
+            rivals.retain(|rival| rival.may_expose(first));
+            if !rivals.is_empty() && (first.denies() || self.is_protected(first)) {
+                for claim in group {
+                    found.extend(self.find_unprotected(claim, &rivals));
+                }
+            }
+
+            if self.steps > STEPS_MAX {
+                let what = "too many routes overlap to find all requests that avoid a protected route";
+                let next = "check important requests with `gwctl route explain`";
+                found.push(LostRequests::new(first, what.to_owned(), next));
+                break;
+            }
+        }
+
+        let mut pairs = BTreeSet::new();
+        found.retain(|lost| pairs.insert((lost.route.clone(), lost.open_route.clone(), lost.is_by_regex)));
+        found
+    }
+
+    fn is_protected(&self, claim: &Claim<'_>) -> bool {
+        !protections(self.policies, claim.matched()).is_empty()
+    }
+
+    /// Returns an example for each rival that takes requests from `claim` and lacks its protection.
+    fn find_unprotected(&mut self, claim: &Claim<'_>, rivals: &[&Claim<'_>]) -> Vec<LostRequests> {
+        self.steps += rivals.len();
+        if self.steps > STEPS_MAX {
+            return Vec::new();
+        }
+
+        let winners = rivals.iter().copied().filter(|rival| rival.may_take_from(claim));
+        if !claim.is_selected && !winners.clone().any(|rival| rival.is_selected) {
+            return Vec::new();
+        }
+        let (exceptions, others): (Vec<_>, Vec<_>) = winners.partition(|rival| rival.is_exception_to(claim));
+
+        let mut found = Vec::new();
+        for rival in others.into_iter().filter(|rival| rival.is_selected || claim.is_selected) {
+            self.steps += STEPS_PER_PATH * claim.paths().len() * rival.paths().len() + exceptions.len();
+            if self.steps > STEPS_MAX {
+                break;
+            }
+            found.extend(claim.find_request(rival, &claim.shared_paths(rival), |head| {
+                let is_excepted = exceptions.iter().any(|exception| exception.matches(head));
+                if is_excepted { None } else { self.describe_loss(claim, rival, head) }
+            }));
+        }
+        found
+    }
+
+    /// Returns `None` unless `rival` gets the request, and lacks a protection of `claim`.
+    fn describe_loss(&self, claim: &Claim<'_>, rival: &Claim<'_>, head: &Head<'_>) -> Option<LostRequests> {
+        let winner = self.plan.matched(head)?;
+        if winner.route.name != rival.route.name || winner.index != rival.index {
+            return None;
+        }
+
+        let (loss, next) = if claim.denies() {
+            (
+                "does not refuse it".to_owned(),
+                "make the refusing route more specific, or narrow the other route",
+            )
+        } else {
+            let intended = claim.matched().with_exemptions(head.host, head.path).ok()?;
+            let lost = find_lost(protections(self.policies, intended), &protections(self.policies, winner));
+            let next = "add the policy there, or make the protected route more specific. For an exception, \
+                        use an exact path or a longer prefix";
+            (format!("lacks policy {}", lost.first()?), next)
+        };
+        let what = format!("{} fits {claim}, but goes to {rival}, which {loss}", describe_request(head));
+        Some(LostRequests {
+            open_route: Some(rival.route.name.clone()),
+            is_by_regex: rival.is_regex(),
+            ..LostRequests::new(claim, what, next)
+        })
+    }
+}
+
+/// Reports the route with these claims if other routes take all of its requests.
+fn find_unreachable(plan: &Plan, claims: &[Claim<'_>], selected: &BTreeSet<&Name>) -> Option<LostRequests> {
+    let mut found = None;
+    for claim in claims {
+        let name = &claim.route.name;
+        let is_taken =
+            |winner: &Matched<'_>| winner.route.name != *name && claim.implies_conditions_of(*winner);
+        let reached = claim.find_request(claim, claim.paths(), |head| {
+            let Some(winner) = plan.route(head).filter(is_taken) else { return Some(()) };
+            let winner = &winner.route.name;
+            if found.is_none() && (claim.is_selected || selected.contains(winner)) {
+                let request = describe_request(head);
+                let what =
+                    format!("route {name} gets no requests. For example, {request} goes to route {winner}");
+                found = Some(LostRequests::new(claim, what, "narrow that route, or delete one of the two"));
+            }
+            None
+        });
+        if reached.is_some() || claim.paths().is_empty() {
+            return None;
+        }
+    }
+    found
+}
+
+/// Reports a regex without operators, such as `/admin`. In nginx, Kong and Traefik, it also matches
+/// longer paths. It is valid, unlike `^/admin`, whose lone anchor shows that a prefix is meant.
+fn find_plain_regex(claim: &Claim<'_>) -> Option<LostRequests> {
+    let Some(PathMatch::Regex(regex)) = &claim.spec.path else { return None };
+    let path = regex.trim_start_matches("(?i)").replace(r"\.", ".");
+    if !path.chars().all(|one| one.is_ascii_alphanumeric() || "/-_.".contains(one)) {
+        return None;
+    }
+
+    let what = format!("{claim} does not get {path}/1, because a regex must match the whole path");
+    Some(LostRequests::new(claim, what, "append `.*` to take longer paths too, or `$` if the path ends here"))
+}
+
+/// Returns `GET api.example/admin`. Headers and the query are left out, because they can be secret.
+fn describe_request(head: &Head<'_>) -> String {
+    let host = if head.host == ANY_HOST { "" } else { head.host };
+    format!("{} {host}{}", head.method, head.path)
+}
+
+#[cfg(test)]
+mod tests;

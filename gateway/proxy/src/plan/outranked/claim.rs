@@ -1,0 +1,260 @@
+//! One match of a route on one host: its example requests, and how it relates to other matches.
+
+use std::{cell::OnceCell, collections::BTreeMap, fmt, sync::Arc};
+
+use gateway_core::message::{
+    matcher::{Arrival, CompiledMatch, Head},
+    pattern::PathPattern,
+    reading::Reading,
+};
+use http::Method;
+use model::{
+    cluster::Role,
+    route::{Listener, Match, ValueMatch},
+};
+
+use crate::plan::{
+    Action, CompiledRoute, Matched,
+    explain::host_matches,
+    reroutes::invented::{example_host, meet_conditions, varied_paths, with_rare_values},
+    router,
+};
+
+/// The methods that are tried for a match without methods. `TRACE` stands for all others.
+static METHODS: [Method; 5] = [Method::GET, Method::POST, Method::PUT, Method::DELETE, Method::TRACE];
+
+/// One match of a route, for one of the route's hosts.
+pub(super) struct Claim<'p> {
+    pub(super) route: &'p Arc<CompiledRoute>,
+    pub(super) index: usize,
+    pub(super) spec: &'p Match,
+    /// An exact name, a wildcard, or empty for all hosts.
+    pub(super) host: &'p str,
+    /// True if the caller wants the findings that involve this route.
+    pub(super) is_selected: bool,
+    paths: OnceCell<Vec<String>>,
+}
+
+impl<'p> Claim<'p> {
+    /// Returns all claims of a route.
+    pub(super) fn list(route: &'p Arc<CompiledRoute>, is_selected: bool) -> impl Iterator<Item = Self> {
+        route.spec().matches_or_any().enumerate().flat_map(move |(index, spec)| {
+            route.hosts().map(move |host| Self {
+                route,
+                index,
+                spec,
+                host,
+                is_selected,
+                paths: OnceCell::new(),
+            })
+        })
+    }
+
+    pub(super) fn matched(&self) -> Matched<'p> {
+        Matched { route: self.route, index: self.index, exempt: 0 }
+    }
+
+    fn matcher(&self) -> &'p CompiledMatch {
+        &self.route.matches[self.index]
+    }
+
+    pub(super) fn path(&self) -> &'p PathPattern {
+        &self.matcher().path
+    }
+
+    pub(super) fn is_regex(&self) -> bool {
+        matches!(self.path(), PathPattern::Regex(_))
+    }
+
+    /// True if the route closes these paths with a fixed 4xx response. A fallback route doesn't count.
+    pub(super) fn denies(&self) -> bool {
+        matches!(&self.route.action, Action::Respond(fixed) if fixed.status.is_client_error())
+            && !self.path().matches("/")
+    }
+
+    /// Required policies don't count, because they follow a request to any route.
+    pub(super) fn may_protect(&self) -> bool {
+        !self.route.spec().policies.is_empty() || self.denies()
+    }
+
+    /// True if this route may serve a request that `protected` would refuse.
+    pub(super) fn may_expose(&self, protected: &Claim<'_>) -> bool {
+        let serves = match &self.route.action {
+            Action::Respond(fixed) => fixed.status.is_success(),
+            Action::Redirect(_) => false,
+            Action::Forward(_) | Action::Compose(_) => true,
+        };
+        serves && (protected.denies() || protected.route.has_more_policies_than(self.route))
+    }
+
+    /// False if the claims have no request in common, or if `other` has precedence.
+    pub(super) fn may_take_from(&self, other: &Claim<'_>) -> bool {
+        if !host_matches(other.host, self.host) || !self.path().may_overlap(other.path()) {
+            return false;
+        }
+        self.host != other.host
+            || router::precedence((self.route, self.index), (other.route, other.index)).is_lt()
+    }
+
+    /// True if this claim names a part of the requests of `wider`, as `/admin/health` does for
+    /// `/admin`. Then its author knew which requests it takes.
+    pub(super) fn is_exception_to(&self, wider: &Claim<'_>) -> bool {
+        let is_inside = |path: &String| wider.path().matches(path);
+        let has_inner_path = match self.path() {
+            // Until 0.2.0 such a regex got no requests, so it may be a forgotten one.
+            PathPattern::Regex(_) if wider.path().prefix().is_some() && !wider.denies() => false,
+            PathPattern::Regex(_) => self.paths().iter().all(is_inside),
+            PathPattern::Exact(_) if !matches!(wider.path(), PathPattern::Exact(_)) => return true,
+            _ => self.paths().first().is_some_and(is_inside),
+        };
+        if !has_inner_path || !self.repeats_conditions_of(wider) {
+            return false;
+        }
+
+        // A header, a parameter or a scheme makes no exception, because any client can choose them.
+        let has_fewer_methods = wider.methods().iter().any(|one| *one != Method::TRACE && !self.allows(one));
+        self.has_fewer_paths_than(wider)
+            || has_fewer_methods
+            || self.host != wider.host
+            || self.spec.port != wider.spec.port
+    }
+
+    /// False if this claim adds no literal to the paths of `wider`. `/admin/{id}` adds none to the
+    /// prefix `/admin`, and `/staff` takes a whole alternative of `/(admin|staff).*`.
+    fn has_fewer_paths_than(&self, wider: &Claim<'_>) -> bool {
+        let mut examples = wider.paths().iter();
+        !examples.any(|path| self.path().matches(path) && self.path().matches(&with_rare_values(path)))
+    }
+
+    /// False if `wider` selects requests by a method, header, parameter or port that this claim ignores.
+    fn repeats_conditions_of(&self, wider: &Claim<'_>) -> bool {
+        let has_header = |name: &String| self.spec.headers.keys().any(|own| own.eq_ignore_ascii_case(name));
+        (wider.allows(&Method::GET) || !self.spec.methods.is_empty())
+            && wider.spec.headers.keys().all(has_header)
+            && wider.spec.query.keys().all(|name| self.spec.query.contains_key(name))
+            && (wider.spec.port.is_none() || self.spec.port.is_some())
+    }
+
+    /// True if `winner` accepts all headers and queries of this claim, and not only the invented ones.
+    pub(super) fn implies_conditions_of(&self, winner: Matched<'_>) -> bool {
+        let mut specs = winner.route.spec().matches_or_any();
+        specs.nth(winner.index).is_some_and(|spec| {
+            implies(&self.spec.headers, &spec.headers) && implies(&self.spec.query, &spec.query)
+        })
+    }
+
+    fn methods(&self) -> &'p [Method] {
+        if self.spec.methods.is_empty() { &METHODS } else { self.matcher().methods() }
+    }
+
+    fn allows(&self, method: &Method) -> bool {
+        self.spec.methods.is_empty() || self.methods().contains(method)
+    }
+
+    /// True if the claim would get this request if there were no other routes.
+    pub(super) fn matches(&self, head: &Head<'_>) -> bool {
+        host_matches(self.host, head.host)
+            && self.path().matches(head.path)
+            && self.route.is_attached(head)
+            && self.matcher().matches_other_conditions(head, &Reading::default())
+    }
+
+    /// Returns examples of the claim's paths, the simplest first.
+    pub(super) fn paths(&self) -> &[String] {
+        self.paths.get_or_init(|| {
+            let mut paths = varied_paths(self.spec.path.as_ref());
+            paths.retain(|path| self.path().matches(path));
+            paths
+        })
+    }
+
+    /// Returns examples of the paths that both claims match, the shortest first.
+    pub(super) fn shared_paths(&self, other: &Claim<'_>) -> Vec<String> {
+        let mut paths = [self.paths(), other.paths()].concat();
+        for own in self.paths() {
+            for theirs in other.paths() {
+                paths.extend([overlay(own, theirs), overlay(theirs, own)]);
+                paths.extend([join(own, theirs), join(theirs, own)]);
+            }
+        }
+        paths.retain(|path| self.path().matches(path) && other.path().matches(path));
+        paths.sort_by_key(String::len);
+        paths.dedup();
+        paths
+    }
+
+    /// Calls `visit` with requests for these paths that both claims match, until it returns a value.
+    pub(super) fn find_request<T>(
+        &self,
+        rival: &Claim<'_>,
+        paths: &[String],
+        mut visit: impl FnMut(&Head<'_>) -> Option<T>,
+    ) -> Option<T> {
+        let conditions = Match {
+            scheme: self.spec.scheme.or(rival.spec.scheme),
+            port: self.spec.port.or(rival.spec.port),
+            headers: merge(&self.spec.headers, &rival.spec.headers),
+            query: merge(&self.spec.query, &rival.spec.query),
+            ..Match::default()
+        };
+        let (headers, query, arrival) = meet_conditions(&conditions)?;
+        let host = example_host(rival.host);
+        let methods = if rival.spec.methods.is_empty() { self.methods() } else { rival.methods() };
+
+        for listener in [Listener::ProxyTls, Listener::Proxy] {
+            let arrival = Arrival { listener, ..arrival };
+            for method in methods {
+                for path in paths {
+                    let head =
+                        Head { method, host: &host, path, query: Some(&query), headers: &headers, arrival };
+                    if self.matches(&head)
+                        && rival.matches(&head)
+                        && let Some(found) = visit(&head)
+                    {
+                        return Some(found);
+                    }
+                }
+            }
+        }
+        None
+    }
+}
+
+impl fmt::Display for Claim<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "route {} ({})", self.route.name, self.matcher().describe(Role::Viewer))
+    }
+}
+
+/// The conditions for headers or query parameters, by name.
+type Conditions = BTreeMap<String, ValueMatch>;
+
+/// True if all values that meet `own` also meet `others`, given that an example does.
+fn implies(own: &Conditions, others: &Conditions) -> bool {
+    others.iter().all(|(name, other)| match (own.get(name), other) {
+        (Some(ValueMatch::Exact(_)), _) | (Some(_), ValueMatch::Present(true)) => true,
+        (own, other) => own == Some(other),
+    })
+}
+
+/// Returns the conditions of both maps. For the same name, it prefers an exact value.
+fn merge(own: &Conditions, others: &Conditions) -> Conditions {
+    let exact = own.iter().filter(|(_, value)| matches!(value, ValueMatch::Exact(_)));
+    own.iter().chain(others).chain(exact).map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+fn join(path: &str, rest: &str) -> String {
+    format!("{}{rest}", path.trim_end_matches('/'))
+}
+
+/// Replaces the placeholders in `path` with the segments of `other`, and appends the rest of `other`.
+/// A placeholder is a segment with at most one character.
+fn overlay(path: &str, other: &str) -> String {
+    let mut others = other.split('/');
+    let mut segments = Vec::new();
+    for segment in path.split('/') {
+        segments.push(others.next().filter(|_| segment.len() <= 1).unwrap_or(segment));
+    }
+    segments.extend(others);
+    segments.join("/")
+}
