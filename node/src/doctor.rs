@@ -21,6 +21,7 @@ mod names;
 mod outages;
 mod providers;
 mod refusals;
+mod regexes;
 mod registries;
 mod revisions;
 mod routes;
@@ -93,7 +94,7 @@ impl CheckContext<'_> {
 }
 
 /// All checks of a single node.
-const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 23] = [
+const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 24] = [
     members::check,
     members::check_voters,
     members::check_crash,
@@ -110,6 +111,7 @@ const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 23] = [
     refusals::check_routes,
     refusals::check_connections,
     limit_keys::check,
+    regexes::check,
     canaries::check,
     sinks::check,
     certificates::check,
@@ -154,6 +156,7 @@ pub(crate) struct Doctor {
     critical_gauge: IntGaugeVec,
     incidents: Mutex<Incidents>,
     outages: Mutex<Outages>,
+    open_regexes: Mutex<regexes::OpenRegexes>,
     recent_clients: Mutex<RecentClients>,
     /// When each current problem was first seen, in milliseconds since the Unix epoch.
     since_ms: Mutex<BTreeMap<(ProblemKind, String), u64>>,
@@ -191,6 +194,7 @@ impl Doctor {
             )?,
             incidents: Mutex::default(),
             outages: Mutex::default(),
+            open_regexes: Mutex::default(),
             recent_clients: Mutex::default(),
             since_ms: Mutex::default(),
             expiries: Mutex::default(),

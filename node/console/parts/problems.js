@@ -46,6 +46,7 @@ const TITLES = {
     }`,
   LimitRefuses: (policy) =>
     policy ? `Policy ${policy} refuses most requests` : "A node refuses most new connections",
+  RouteBypassed: (route) => `Route ${route} takes protected requests`,
   CanaryFailed: (route) => `The canary of ${route} has failed`,
   CanaryWaits: (route) => `The canary of ${route} does not advance`,
   LimitsCutOff: (id) => `${nodeName(id)} does not share its rate limits`,
