@@ -6,7 +6,10 @@ use crate::objects::Version;
 
 const MESSAGE_CHARS_MAX: usize = 2_000;
 /// The types of conditions that the controller writes. It keeps all others.
-const OWN_TYPES: [&str; 5] = ["Accepted", "Programmed", "ResolvedRefs", "Conflicted", "PartiallyInvalid"];
+const OWN_TYPES: [&str; 6] =
+    ["Accepted", "Programmed", "ResolvedRefs", "Conflicted", "PartiallyInvalid", LOST_REQUESTS];
+/// The condition of a route that loses requests to another route, or takes protected ones.
+const LOST_REQUESTS: &str = "phalanx.internal/LostRequests";
 const PENDING_MESSAGE: &str = "not all nodes serve this generation yet. Possible reasons: a freeze, an \
     unconfirmed change, a late node, or a refused change. See gwctl cluster status and gwctl doctor";
 
@@ -82,6 +85,16 @@ impl Status {
             version: version.clone(),
             wanted: entries.collect(),
             shared: Some((list, controller.to_owned())),
+        }
+    }
+
+    /// Adds a warning about lost requests to each parent of a route.
+    pub(crate) fn add_lost_requests(&mut self, message: &str) {
+        let condition = Fault::new("RoutePriority", message).condition(LOST_REQUESTS, true);
+        for parent in self.wanted.as_array_mut().into_iter().flatten() {
+            if let Some(conditions) = parent["conditions"].as_array_mut() {
+                conditions.push(condition.clone());
+            }
         }
     }
 

@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The config and the statuses for all objects of a cluster.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Translation {
     /// True if a GatewayClass names the controller.
     pub has_class: bool,
@@ -32,6 +32,24 @@ pub struct Translation {
     /// The statuses of the controller's GatewayClasses and Gateways, and of all routes and
     /// BackendTLSPolicies. An unchanged status keeps its `Arc`.
     pub statuses: BTreeMap<ObjectKey, Arc<Status>>,
+}
+
+impl Translation {
+    /// Adds the warnings about generated routes to the statuses of their objects in Kubernetes.
+    pub fn add_lost_requests(&mut self, warnings: &BTreeMap<Name, String>) {
+        let mut by_source = BTreeMap::<&ObjectKey, BTreeSet<&str>>::new();
+        for (route, warning) in warnings {
+            if let Some(generated) = self.objects.get(&(Kind::Route, route.clone())) {
+                by_source.entry(&generated.source).or_default().insert(warning);
+            }
+        }
+
+        for (source, warnings) in by_source {
+            if let Some(status) = self.statuses.get_mut(source) {
+                Arc::make_mut(status).add_lost_requests(&Vec::from_iter(warnings).join(". "));
+            }
+        }
+    }
 }
 
 /// Translates the objects of one registry. It remembers results to save time, which never changes

@@ -1,9 +1,10 @@
 //! Runs the controllers for the Kubernetes Gateway API while this node is the leader
 //! (docs/adr/0149).
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use discovery::controller::{self, Cluster, Controllers, Rejection};
+use gateway::Gateway;
 use model::{Change, Code, Config, Name, NodeId, Op, Outcome, Revision, Violation};
 use tokio::{sync::watch, time::sleep};
 
@@ -125,5 +126,21 @@ impl Cluster for Leader {
         wait::for_members(&self.member, members, usize::MAX, Goal::Installed(revision), limit)
             .await
             .is_empty()
+    }
+
+    async fn lost_requests(&self) -> BTreeMap<Name, String> {
+        let Ok(plan) = self.node.with_gateway(Gateway::plan) else { return BTreeMap::new() };
+        let finding = panics::spawn_blocking(move || {
+            let generated = plan.config().routes.keys().filter(|name| name.belongs_to_controller());
+            plan.lost_requests(&generated.collect())
+        });
+
+        let mut warnings = BTreeMap::new();
+        for lost in finding.await.unwrap_or_default() {
+            for route in lost.open_route.iter().chain([&lost.route]) {
+                warnings.entry(route.clone()).or_insert_with(|| lost.warning());
+            }
+        }
+        warnings
     }
 }

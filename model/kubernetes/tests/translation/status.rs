@@ -17,6 +17,22 @@ fn an_equal_status_is_not_written_again() {
 }
 
 #[test]
+fn a_warning_about_lost_requests_comes_and_goes() {
+    let mut cluster = Cluster::new();
+    let route = route("shop/a", json!([{"backendRefs": [orders()]}]));
+    cluster.apply(std::slice::from_ref(&route));
+    let quiet = cluster.status(&route);
+
+    let mut translation = (*cluster.translation).clone();
+    let warnings = translation.objects.keys().map(|(_, name)| (name.clone(), "lost".to_owned())).collect();
+    translation.add_lost_requests(&warnings);
+    let warned = translation.statuses[&key(&route)].merge(&quiet, true, LATER).unwrap();
+    assert_eq!(condition(&warned["parents"][0], "phalanx.internal/LostRequests"), "True RoutePriority");
+
+    assert_eq!(cluster.translation.statuses[&key(&route)].merge(&warned, true, LATER), Some(quiet));
+}
+
+#[test]
 fn a_new_generation_is_programmed_only_when_it_is_served() {
     let (mut cluster, mut route) = (Cluster::new(), route("shop/a", json!([{"backendRefs": [orders()]}])));
     cluster.apply(std::slice::from_ref(&route));

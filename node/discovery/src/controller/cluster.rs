@@ -1,6 +1,6 @@
 //! The interface between the controller and the node on which it runs.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use model::{Config, Name, Op, Revision, Violation};
 use tokio::sync::watch;
@@ -27,6 +27,10 @@ pub trait Cluster: Send + Sync {
     /// Waits up to `limit` until all members that are not down serve this revision. Returns `false`
     /// if a member is late.
     async fn wait_until_served(&self, revision: Revision, limit: Duration) -> bool;
+
+    /// Returns a warning for each generated route that loses requests or takes protected ones, in
+    /// the config that this node serves.
+    async fn lost_requests(&self) -> BTreeMap<Name, String>;
 }
 
 /// The reason why the cluster has not accepted a change.

@@ -1,6 +1,6 @@
 //! Keeps the config equal to the translation, and finds out when the members serve that config.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use kubernetes::{Checker, Translation, Translator};
 use model::{Config, Kind, Name, Op, Registry, Revision, Violation, controller::NAME_PREFIX};
@@ -177,24 +177,29 @@ impl<'a> Reconciler<'a> {
 }
 
 /// Passes statuses on when the members serve their revision. If a member is late, the statuses are
-/// passed on without `is_served` first.
+/// passed on without `is_served` first. Adds the warnings that only the served router can give.
 pub(super) async fn mark_served(
     cluster: &dyn Cluster,
     mut proposed: watch::Receiver<Statuses>,
     marked: watch::Sender<Statuses>,
 ) {
     let mut served: Option<Revision> = None;
+    let mut lost_requests = BTreeMap::new();
     while proposed.changed().await.is_ok() {
-        let statuses = proposed.borrow_and_update().clone();
+        let mut statuses = proposed.borrow_and_update().clone();
         if let Some(revision) = statuses.revision.filter(|_| statuses.revision > served) {
             if cluster.wait_until_served(revision, SERVED_TIMEOUT).await {
                 served = Some(revision);
+                lost_requests = cluster.lost_requests().await;
             } else {
                 sleep(LATE_BACKOFF).await;
                 proposed.mark_changed();
             }
         }
         let is_served = statuses.revision.is_some() && statuses.revision <= served;
+        if is_served && !lost_requests.is_empty() {
+            Arc::make_mut(&mut statuses.translation).add_lost_requests(&lost_requests);
+        }
         marked.send_replace(Statuses { is_served, ..statuses });
     }
 }

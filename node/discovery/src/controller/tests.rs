@@ -1,5 +1,7 @@
 //! Tests of the controller with a fake cluster and a fake API server.
 
+use std::collections::BTreeMap;
+
 use futures::FutureExt;
 use kubernetes::{Generated, ObjectKey, ResourceKind, Translator};
 use model::{Kind, Op, Revision, Violation, document::canonical};
@@ -62,6 +64,10 @@ impl Cluster for FakeCluster {
 
     async fn wait_until_served(&self, revision: Revision, _: Duration) -> bool {
         revision <= self.served
+    }
+
+    async fn lost_requests(&self) -> BTreeMap<Name, String> {
+        BTreeMap::new()
     }
 }
 

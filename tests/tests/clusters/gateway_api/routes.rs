@@ -82,9 +82,11 @@ pub(super) fn check_invalid_rules_block_nothing(world: &World) {
     let invalid = json!({"matches": matches, "backendRefs": [service("orders")]});
     let valid = json!({"matches": prefix("/valid"), "backendRefs": [service("orders")]});
     world.put_route("broken", "main", &json!([invalid]));
-    world.put_route("mixed", "main", &json!([invalid, valid]));
+    world.put_route("mixed", "main", &json!([invalid, valid, valid]));
     world.wait_for_condition("HTTPRoute shop/broken", "Accepted=False/UnsupportedValue");
     world.wait_for_condition("HTTPRoute shop/mixed", "PartiallyInvalid=True/UnsupportedValue");
+    // The repeated rule gets no requests.
+    world.wait_for_condition("HTTPRoute shop/mixed", "phalanx.internal/LostRequests=True");
     world.site.wait_for_status("mixed.example/valid", 200);
     world.site.assert_status("mixed.example/other", 404);
     world.site.assert_status("broken.example", 404);
