@@ -8,7 +8,7 @@ use serde::{
 };
 use serde_json::Value;
 
-use crate::{Violation, cluster::Role, document};
+use crate::{Kind, Violation, cluster::Role, document};
 
 /// The usual maximum size of the body of a `POST` or `PUT`, in bytes.
 const BODY_BYTES_MAX: usize = 1 << 20;
@@ -87,7 +87,7 @@ pub struct Declaration {
     /// The method. An operation with `GET` also answers `HEAD`.
     pub method: Method,
     /// The path with placeholders, such as `/v1/cluster/members/{id}`. The placeholder `{kind}`
-    /// stands for the plural of a [`Kind`](crate::Kind).
+    /// stands for the plural of a [`Kind`].
     pub path: &'static str,
     /// The role that the caller needs. `None` if no token is needed.
     pub role: Option<Role>,
@@ -153,7 +153,7 @@ impl Declaration {
     /// Returns the maximum size of the body of a request for this path, in bytes. One operation writes
     /// all kinds of objects, but only certificates need its limit, for their revocation lists.
     pub fn body_bytes_max_at(&self, path: &str) -> usize {
-        if self.path == "/v1/{kind}/{name}" && !path.starts_with("/v1/certificates/") {
+        if self.is_in_path("kind") && !self.has_kind_at(path, Kind::Certificate) {
             return self.body_bytes_max.min(BODY_BYTES_MAX);
         }
         self.body_bytes_max

@@ -133,8 +133,12 @@ impl Declaration {
     /// Returns the role that a request for this path needs. An `sso` grants roles, so all operations
     /// on it need the highest one.
     pub fn role_at(&self, path: &str) -> Option<Role> {
-        let is_sso = self.is_in_path("kind") && path.split('/').nth(2) == Some(Kind::Sso.plural());
-        if is_sso { Some(Role::Admin) } else { self.role }
+        if self.has_kind_at(path, Kind::Sso) { Some(Role::Admin) } else { self.role }
+    }
+
+    /// True if the handler of a request for this path gets this kind as its parameter.
+    pub(super) fn has_kind_at(&self, path: &str, kind: Kind) -> bool {
+        self.match_path(path).is_some_and(|values| values.contains(&("kind", kind.singular().to_owned())))
     }
 
     /// True if this parameter is a placeholder in the path.
@@ -256,6 +260,13 @@ mod tests {
 
     fn error<O: Operation>(target: &str) -> String {
         read::<O>(target).map(drop).unwrap_err()
+    }
+
+    #[test]
+    fn the_role_follows_the_kind_at_any_position_in_the_path() {
+        let operation = Declaration { path: "/v1/{name}/{kind}", ..GetObject::declaration() };
+        assert_eq!(operation.role_at("/v1/a/sso"), Some(Role::Admin));
+        assert_eq!(operation.role_at("/v1/sso/routes"), Some(Role::Viewer));
     }
 
     #[test]
