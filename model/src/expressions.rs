@@ -1,7 +1,7 @@
 //! Finds the references of `secret('NAME')` in expressions and templates, without compiling them.
 //!
-//! The search misses no reference: the compiler accepts only this spelling, and all texts of a policy
-//! are searched. A missed reference would escape the rules for trials and freezes.
+//! No reference is missed: all texts of a policy are read, and the compiler accepts only the secrets
+//! that [`base::secret_calls`] finds. A missed reference would escape the rules for trials and freezes.
 
 use serde_json::Value;
 
@@ -10,20 +10,13 @@ use crate::{Kind, Name, ObjectSchema, policy::Reference};
 /// Every expression that uses a secret contains this text.
 pub(crate) const SECRET_CALL: &str = "secret(";
 
-/// Returns the references of `secret('NAME')` in an expression or template. The compiler accepts no
-/// other spelling, except for double quotes.
+/// Returns the references of `secret('NAME')` in an expression or template.
 pub(crate) fn secrets_in_text(field: &str, text: &str) -> Vec<Reference> {
-    if !text.contains("hmac") && !text.contains("secureEquals") {
-        return Vec::new();
+    let mut references = Vec::new();
+    for name in base::secret_calls::find_names(text) {
+        let Ok(name) = Name::new(name) else { continue };
+        references.push(Reference { is_in_expression: true, ..Reference::new(field, Kind::Secret, &name) });
     }
-    let reference = |rest: &str| {
-        let (name, _) = rest.strip_prefix(['\'', '"'])?.split_once(['\'', '"'])?;
-        Some(Reference {
-            is_in_expression: true,
-            ..Reference::new(field, Kind::Secret, &Name::new(name).ok()?)
-        })
-    };
-    let mut references: Vec<Reference> = text.split(SECRET_CALL).skip(1).filter_map(reference).collect();
     references.dedup();
     references
 }

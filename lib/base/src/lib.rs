@@ -22,6 +22,7 @@ pub mod media_type;
 pub mod percent;
 pub mod random;
 pub mod secret;
+pub mod secret_calls;
 pub mod stderr;
 pub mod stripes;
 pub mod text;

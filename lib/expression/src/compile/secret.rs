@@ -3,6 +3,7 @@
 //! A secret must be a direct argument of a function whose result does not reveal it. So no variable,
 //! result or failure can contain a secret, and a run does not need to track values.
 
+use base::secret_calls::{accepts_secret, find_names};
 use bytes::Bytes;
 
 use super::Compiler;
@@ -11,12 +12,6 @@ use crate::{
     failure::Span,
     syntax::{Form, Tree},
 };
-
-/// True if the argument at this position may be a secret. `model::expressions` searches only texts
-/// with these names of functions.
-fn accepts_secret(function: &str, position: usize) -> bool {
-    function == "secureEquals" || (function.starts_with("hmac.") && position == 0)
-}
 
 impl<'c> Compiler<'c> {
     /// Compiles the arguments of a function that is called as `function(…)`.
@@ -53,11 +48,9 @@ impl<'c> Compiler<'c> {
             [Tree { form: Form::Literal(value), .. }] => value.as_text(),
             _ => None,
         };
-        // The config finds its references to secrets by these spellings, without a compiler.
-        let name = name.filter(|name| {
-            self.text.contains(&format!("secret('{name}')"))
-                || self.text.contains(&format!("secret(\"{name}\")"))
-        });
+        // Only these secrets are references in the config, which the rules for trials and freezes read.
+        let referenced = find_names(self.text);
+        let name = name.filter(|name| referenced.contains(&&**name));
         let Some(name) = name else {
             return Err("write secret('NAME'), with a fixed name and without spaces".to_owned());
         };
