@@ -5,9 +5,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::{
-    Certificate, Config, Consumer, Kind, Name, Op, Policy, cluster::Login, expressions::SECRET_CALL,
-};
+use crate::{Certificate, Config, Consumer, Kind, Op, Policy, cluster::Login, expressions::SECRET_CALL};
 
 impl Config {
     /// True if the `sso` of a login exists, and has not changed since.
@@ -30,10 +28,11 @@ impl Config {
             Op::Put { kind: Kind::Revocation, name, doc } => {
                 self.get(Kind::Revocation, name).is_none_or(|old| old.doc == *doc)
             }
+            // Leaving a group is not enough, because a group can also restrict its members.
             Op::Put { kind: Kind::Consumer, name, doc } => {
                 let both = self.consumers.get(name).zip(serde_json::from_slice::<Consumer>(doc).ok());
                 both.is_some_and(|(old, new)| {
-                    (new.disabled || self.only_loses_grants(&old.spec, &new))
+                    new.disabled
                         && is_subset(&new.groups, &old.spec.groups)
                         && is_subset(&new.aliases, &old.spec.aliases)
                         && new.labels == old.spec.labels
@@ -50,30 +49,6 @@ impl Config {
             _ => false,
         }
     }
-
-    /// True if an enabled consumer leaves groups, and none of them can restrict it. A group can
-    /// restrict its members by overriding a policy, in a `deny` rule, or in an expression.
-    fn only_loses_grants(&self, old: &Consumer, new: &Consumer) -> bool {
-        let may_restrict = |group: &&Name| {
-            let rules = self.policies.values().filter_map(|policy| policy.spec.body.get("deny")?.as_array());
-            let mut denied = rules.flatten().filter_map(|rule| rule["groups"].as_array()).flatten();
-            self.groups.get(group.as_str()).is_some_and(|entry| !entry.spec.policies.is_empty())
-                || denied.any(|name| name.as_str() == Some(group.as_str()))
-        };
-        let routes = self.routes.values().map(|route| &route.doc);
-        let mut docs = self.policies.values().map(|policy| &policy.doc).chain(routes);
-        !old.disabled
-            && new.aliases == old.aliases
-            && new.groups.len() < old.groups.len()
-            // The order matters, because the first group with an override wins.
-            && new.groups.iter().filter(may_restrict).eq(old.groups.iter().filter(may_restrict))
-            && !docs.any(|doc| may_read_groups(&String::from_utf8_lossy(doc)))
-    }
-}
-
-/// True if an expression may read `caller.groups`, in any spelling. Fields named `groups` don't count.
-fn may_read_groups(doc: &str) -> bool {
-    doc.contains("caller") && doc.matches("groups").count() > doc.matches("\"groups\":").count()
 }
 
 /// True if the only change is additional entries in `deny`, which is a deny list in every policy
@@ -106,7 +81,7 @@ fn is_subset<T: Ord>(part: &[T], whole: &[T]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Change;
+    use crate::{Change, Name};
 
     fn put(kind: Kind, name: &str, doc: &str) -> Op {
         Op::Put { kind, name: Name::new(name).unwrap(), doc: doc.as_bytes().into() }
@@ -147,6 +122,7 @@ mod tests {
             put(Kind::Revocation, "a", &revocation.replace('9', "1")),
             put(Kind::Consumer, "a", r#"{"groups":["g"]}"#),
             put(Kind::Consumer, "a", r#"{"groups":["g","admins"],"disabled":true}"#),
+            put(Kind::Consumer, "a", "{}"),
             put(Kind::Consumer, "b", r#"{"disabled":true}"#),
             put(Kind::Policy, "a", r#"{"type":"ip","allow":["10.0.0.0/8"],"deny":["10.0.0.2"]}"#),
             put(Kind::Policy, "a", r#"{"type":"ip","deny":["10.0.0.1","10.0.0.2"]}"#),
@@ -168,35 +144,6 @@ mod tests {
             let doc = new.replace(from, to);
             assert!(!config.only_revokes_access(&put(Kind::Certificate, "a", &doc), 0), "{doc}");
         }
-    }
-
-    #[test]
-    fn leaving_a_group_revokes_access_unless_the_group_can_restrict() {
-        let rules = r#"{"type":"authorize","allow":[{"groups":["ops"]}],"deny":[{"groups":["banned"]}]}"#;
-        let ops = vec![
-            put(Kind::Policy, "rules", rules),
-            put(Kind::Group, "ops", "{}"),
-            put(Kind::Group, "slow", r#"{"policies":{"rate":{"limit":1}}}"#),
-            put(Kind::Group, "fast", r#"{"policies":{"rate":{"limit":9}}}"#),
-            put(Kind::Consumer, "eve", r#"{"groups":["ops","banned","slow","fast"],"aliases":["e"]}"#),
-            put(Kind::Consumer, "off", r#"{"groups":["ops"],"disabled":true}"#),
-        ];
-        let mut config = Config::default();
-        config.apply(&Change { base: config.revision, ops });
-        let leaves_ops = r#"{"groups":["banned","slow","fast"],"aliases":["e"]}"#;
-        assert!(config.only_revokes_access(&put(Kind::Consumer, "eve", leaves_ops), 0));
-        for (name, doc) in [
-            ("eve", r#"{"groups":["ops","slow","fast"],"aliases":["e"]}"#),
-            ("eve", r#"{"groups":["ops","banned","fast"],"aliases":["e"]}"#),
-            ("eve", r#"{"groups":["banned","fast","slow"],"aliases":["e"]}"#),
-            ("eve", r#"{"groups":["banned","slow","fast"]}"#),
-            ("off", "{}"),
-        ] {
-            assert!(!config.only_revokes_access(&put(Kind::Consumer, name, doc), 0), "{doc}");
-        }
-        let expression = r#"{"type":"authorize","allow":[{"when":"!('ops' in caller['groups'])"}]}"#;
-        config.apply(&Change { base: config.revision, ops: vec![put(Kind::Policy, "when", expression)] });
-        assert!(!config.only_revokes_access(&put(Kind::Consumer, "eve", leaves_ops), 0));
     }
 
     #[test]

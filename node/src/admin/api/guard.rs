@@ -327,7 +327,7 @@ mod tests {
         for (ops, is_guarded) in [
             (vec![disable(), delete(Kind::Key)], false),
             (vec![delete(Kind::Consumer)], false),
-            (vec![put(Kind::Consumer, "{}")], false),
+            (vec![put(Kind::Consumer, "{}")], true),
             (vec![put(Kind::Policy, r#"{"type":"ip","deny":["::1","::2"]}"#)], false),
             (vec![put(Kind::Secret, "{}")], false),
             (vec![put(Kind::Consumer, r#"{"disabled":true,"groups":["a"]}"#)], true),
