@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::{Certificate, Config, Consumer, Kind, Op, Policy, cluster::Login, expressions::SECRET_CALL};
+use crate::{AccessList, Certificate, Config, Consumer, Kind, Op, Policy, PolicyCatalog, cluster::Login};
 
 impl Config {
     /// True if the `sso` of a login exists, and has not changed since.
@@ -15,7 +15,7 @@ impl Config {
 
     /// True if this operation is part of revoking access, and can't grant any. `now_s` is the
     /// current time, in seconds since the Unix epoch.
-    pub fn only_revokes_access(&self, op: &Op, now_s: u64) -> bool {
+    pub fn only_revokes_access(&self, op: &Op, catalog: &dyn PolicyCatalog, now_s: u64) -> bool {
         match op {
             // Only the cluster creates rotating keys. It rotates them to invalidate tokens and
             // sessions.
@@ -40,7 +40,7 @@ impl Config {
             }
             Op::Put { kind: Kind::Policy, name, doc } => {
                 let both = self.policies.get(name).zip(serde_json::from_slice::<Policy>(doc).ok());
-                both.is_some_and(|(old, new)| only_denies_more(Policy::clone(&old.spec), new))
+                both.is_some_and(|(old, new)| only_denies_more(&old.spec, &new, catalog))
             }
             Op::Put { kind: Kind::Certificate, name, doc } => {
                 let both = self.certificates.get(name).zip(serde_json::from_slice::<Certificate>(doc).ok());
@@ -51,17 +51,41 @@ impl Config {
     }
 }
 
-/// True if the only change is additional entries in `deny`, which is a deny list in every policy
-/// type. A policy in shadow mode denies nothing. A new entry may not use a secret: its refusals
-/// would show the signature of any text, digit by digit.
-fn only_denies_more(mut old: Policy, mut new: Policy) -> bool {
-    let take = |policy: &mut Policy| match policy.body.remove("deny") {
-        Some(Value::Array(entries)) => entries.iter().map(Value::to_string).collect::<Vec<_>>(),
-        _ => Vec::new(),
+/// True if the only change is additional entries in deny lists. A policy in shadow mode denies
+/// nothing. A new entry may not use a secret: its refusals would show the signature of any text,
+/// digit by digit.
+fn only_denies_more(old: &Policy, new: &Policy, catalog: &dyn PolicyCatalog) -> bool {
+    let Some(schema) = catalog.schema(&new.kind) else { return false };
+
+    let mut extended = old.clone();
+    for (field, list) in &new.body {
+        if schema.access_list(field, list) == Some(AccessList::Deny)
+            && old.body.get(field).is_none_or(|old_list| keeps_entries(old_list, list))
+        {
+            extended.body.insert(field.clone(), list.clone());
+        }
+    }
+    if extended != *new || new.is_shadow() {
+        return false;
+    }
+
+    let count_secrets = |policy: &Policy| {
+        let references = catalog.references(policy)?;
+        Some(references.iter().filter(|reference| reference.kind == Kind::Secret).count())
     };
-    let (before, after) = (take(&mut old), take(&mut new));
-    let adds_secret = after.iter().any(|entry| entry.contains(SECRET_CALL) && !before.contains(entry));
-    old == new && !new.is_shadow() && !after.is_empty() && !adds_secret && is_subset(&before, &after)
+    count_secrets(new).is_some_and(|count| count_secrets(old) == Some(count))
+}
+
+/// True if both values are lists, and `new` has each entry at least as often as `old`.
+fn keeps_entries(old: &Value, new: &Value) -> bool {
+    let (Value::Array(old), Value::Array(new)) = (old, new) else { return false };
+
+    let mut unmatched: Vec<&Value> = new.iter().collect();
+    for entry in old {
+        let Some(position) = unmatched.iter().position(|other| *other == entry) else { return false };
+        unmatched.remove(position);
+    }
+    true
 }
 
 /// True if only the revocation lists change, and are not removed. The checks of the data plane
@@ -80,8 +104,41 @@ fn is_subset<T: Ord>(part: &[T], whole: &[T]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::LazyLock;
+
+    use schemars::json_schema;
+
     use super::*;
-    use crate::{Change, Name};
+    use crate::{
+        Change, Name, ObjectSchema,
+        expressions::secret_references,
+        policy::{CredentialUse, Reference},
+    };
+
+    /// The deny list of the type `own` is `blocked`. In all other types, it is `deny`.
+    struct Types;
+
+    impl PolicyCatalog for Types {
+        fn references(&self, policy: &Policy) -> Option<Vec<Reference>> {
+            Some(secret_references(self.schema(&policy.kind)?, &policy.body.clone().into()))
+        }
+
+        fn credentials(&self, _: &Name, _: &Policy) -> Option<CredentialUse> {
+            None
+        }
+
+        fn schema(&self, policy_type: &str) -> Option<&ObjectSchema> {
+            static OWN: LazyLock<ObjectSchema> = LazyLock::new(|| schema_with_deny_list("blocked"));
+            static OTHER: LazyLock<ObjectSchema> = LazyLock::new(|| schema_with_deny_list("deny"));
+            Some(if policy_type == "own" { &OWN } else { &OTHER })
+        }
+    }
+
+    fn schema_with_deny_list(field: &str) -> ObjectSchema {
+        ObjectSchema::new(
+            |_| json_schema!({"properties": {field: {"x-access": "deny"}, "allow": {"x-access": "allow"}}}),
+        )
+    }
 
     fn put(kind: Kind, name: &str, doc: &str) -> Op {
         Op::Put { kind, name: Name::new(name).unwrap(), doc: doc.as_bytes().into() }
@@ -110,7 +167,7 @@ mod tests {
             put(Kind::Consumer, "a", r#"{"groups":["g"],"disabled":true}"#),
             put(Kind::Policy, "a", r#"{"type":"ip","allow":["10.0.0.0/8"],"deny":["10.0.0.2","10.0.0.1"]}"#),
         ] {
-            assert!(config.only_revokes_access(&op, 99), "{op:?}");
+            assert!(config.only_revokes_access(&op, &Types, 99), "{op:?}");
         }
         for op in [
             put(Kind::Key, "a", "{}"),
@@ -127,9 +184,9 @@ mod tests {
             put(Kind::Policy, "a", r#"{"type":"ip","allow":["10.0.0.0/8"],"deny":["10.0.0.2"]}"#),
             put(Kind::Policy, "a", r#"{"type":"ip","deny":["10.0.0.1","10.0.0.2"]}"#),
         ] {
-            assert!(!config.only_revokes_access(&op, 99), "{op:?}");
+            assert!(!config.only_revokes_access(&op, &Types, 99), "{op:?}");
         }
-        assert!(config.only_revokes_access(&delete(Kind::Revocation, "a"), 100));
+        assert!(config.only_revokes_access(&delete(Kind::Revocation, "a"), &Types, 100));
     }
 
     #[test]
@@ -138,17 +195,31 @@ mod tests {
         let mut config = Config::default();
         config.apply(&Change { base: config.revision, ops: vec![put(Kind::Certificate, "a", old)] });
         let new = old.replace("old", "new");
-        assert!(config.only_revokes_access(&put(Kind::Certificate, "a", &new), 0));
-        assert!(!config.only_revokes_access(&put(Kind::Certificate, "b", &new), 0));
+        assert!(config.only_revokes_access(&put(Kind::Certificate, "a", &new), &Types, 0));
+        assert!(!config.only_revokes_access(&put(Kind::Certificate, "b", &new), &Types, 0));
         for (from, to) in [("new", ""), (r#""a""#, r#""b""#), (r#""k""#, r#""l""#), ("client", "other")] {
             let doc = new.replace(from, to);
-            assert!(!config.only_revokes_access(&put(Kind::Certificate, "a", &doc), 0), "{doc}");
+            assert!(!config.only_revokes_access(&put(Kind::Certificate, "a", &doc), &Types, 0), "{doc}");
+        }
+    }
+
+    #[test]
+    fn a_deny_list_is_known_by_its_mark_and_not_by_its_name() {
+        for (field, is_revocation) in [("blocked", true), ("deny", false), ("allow", false)] {
+            let policy = |list: &[&str]| -> Policy {
+                serde_json::from_value(serde_json::json!({"type": "own", field: list})).unwrap()
+            };
+            assert_eq!(
+                only_denies_more(&policy(&["a"]), &policy(&["a", "b"]), &Types),
+                is_revocation,
+                "{field}"
+            );
         }
     }
 
     #[test]
     fn a_new_deny_entry_with_a_secret_revokes_nothing() {
-        let policy = |conditions: &[&str]| {
+        let policy = |conditions: &[&str]| -> Policy {
             let deny: Vec<Value> = conditions.iter().map(|when| serde_json::json!({"when": when})).collect();
             serde_json::from_value(serde_json::json!({"type": "authorize", "deny": deny})).unwrap()
         };
@@ -160,18 +231,23 @@ mod tests {
             // The compiler accepts another spelling only next to the plain one.
             ("secureEquals(secret ( r'a' ), request.path) // secret('a')", false),
         ] {
-            assert_eq!(only_denies_more(policy(&[old]), policy(&[old, new])), is_revocation, "{new}");
+            assert_eq!(
+                only_denies_more(&policy(&[old]), &policy(&[old, new]), &Types),
+                is_revocation,
+                "{new}"
+            );
+            assert!(!only_denies_more(&policy(&[old, old]), &policy(&[old, new]), &Types), "{new}");
         }
     }
 
     #[test]
     fn a_longer_deny_list_in_shadow_mode_revokes_nothing() {
         for is_shadow in [false, true] {
-            let policy = |deny: &str| {
+            let policy = |deny: &str| -> Policy {
                 serde_json::from_str(&format!(r#"{{"type":"ip","shadow":{is_shadow},"deny":[{deny}]}}"#))
                     .unwrap()
             };
-            assert_eq!(only_denies_more(policy(""), policy(r#""10.0.0.1""#)), !is_shadow);
+            assert_eq!(only_denies_more(&policy(""), &policy(r#""10.0.0.1""#), &Types), !is_shadow);
         }
     }
 }

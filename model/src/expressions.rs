@@ -7,9 +7,6 @@ use serde_json::Value;
 
 use crate::{Kind, Name, ObjectSchema, policy::Reference};
 
-/// Every expression that uses a secret contains this text.
-pub(crate) const SECRET_CALL: &str = "secret(";
-
 /// Returns the references of `secret('NAME')` in an expression or template.
 pub(crate) fn secrets_in_text(field: &str, text: &str) -> Vec<Reference> {
     let mut references = Vec::new();

@@ -85,7 +85,7 @@ pub use key::Key;
 pub use kind::Kind;
 pub use lease::Leases;
 pub use named_secret::NamedSecret;
-pub use object_schema::ObjectSchema;
+pub use object_schema::{AccessList, ObjectSchema};
 pub use objects::Objects;
 pub use policy::{Policy, PolicyCatalog};
 pub use purge::{Purge, Purges};

@@ -6,11 +6,13 @@
 //! | `minimum`, `maxLength`, `minItems`, `maxProperties` and so on | as in JSON Schema |
 //! | `x-minimum`, `x-maximum` | the range of a duration or size, such as `"1h"` or `"16MiB"` |
 //! | `x-text` | the kind of a text, or of all texts in a list or map, such as `"expression"` |
+//! | `x-access` | that a top-level field of a policy is an `"allow"` list or a `"deny"` list |
 
 mod limits;
 pub(crate) mod walk;
 
 use schemars::{Schema, SchemaGenerator};
+use serde::Deserialize;
 use serde_json::{Map, Value};
 
 pub(crate) use self::walk::{FieldSchema, TextKind};
@@ -18,6 +20,16 @@ use crate::Violation;
 
 /// The name of the object's own schema among the definitions. No Rust type has this name.
 const ROOT: &str = "#";
+
+/// How a field of a policy keeps clients out, which is the value of `x-access` in its schema.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum AccessList {
+    /// Only the requests that match an entry pass.
+    Allow,
+    /// The requests that match an entry are refused. A new entry never lets another request pass.
+    Deny,
+}
 
 /// The schema of one kind of object, or of one type of policy. The default declares nothing.
 #[derive(Debug, Default)]
@@ -36,6 +48,17 @@ impl ObjectSchema {
     /// Returns the parts of the schema that apply to the object as a whole.
     pub(crate) fn root(&self, object: &Value) -> FieldSchema<'_> {
         FieldSchema::new(&self.0, ROOT, object)
+    }
+
+    /// Returns the kind of list that a top-level field is, or `None` if the field has no mark or
+    /// its value is an empty list.
+    pub fn access_list(&self, field: &str, value: &Value) -> Option<AccessList> {
+        if value.as_array().is_some_and(Vec::is_empty) {
+            return None;
+        }
+        let schema = self.root(&Map::new().into()).member(field, value);
+        let mark = schema.parts.iter().find_map(|part| part.get("x-access"))?;
+        AccessList::deserialize(mark).ok()
     }
 
     /// Returns a violation for each value that is outside its range, or has the wrong length. `path`

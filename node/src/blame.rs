@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gateway::Gateway;
 use model::{
-    Config, Dependencies, Kind, Name, PolicyCatalog, Revision, Route, config::StoredObject, rollout::Reason,
+    AccessList, Config, Dependencies, Kind, Name, PolicyCatalog, Revision, Route, config::StoredObject,
+    rollout::Reason,
 };
 use raft::{Difference, Past};
 use serde_json::Value;
@@ -135,21 +136,37 @@ impl Change {
 
     /// True if the change was meant to have this effect: it names the refused consumer, or the route's own
     /// action is to redirect.
-    pub(crate) fn intends(&self, config: &Config, route: &str, harm: &Harm) -> bool {
+    pub(crate) fn intends(
+        &self,
+        config: &Config,
+        catalog: &dyn PolicyCatalog,
+        route: &str,
+        harm: &Harm,
+    ) -> bool {
         let consumer = harm.consumer.as_deref().and_then(|name| Name::new(name).ok());
-        consumer.is_some_and(|name| self.denies(&name) || self.objects.contains_key(&(Kind::Consumer, name)))
-            || (harm.symptom == Symptom::Redirects
-                && config.routes.get(route).is_some_and(|route| route.spec.redirect.is_some()))
+        consumer.is_some_and(|name| {
+            self.denies(catalog, &name) || self.objects.contains_key(&(Kind::Consumer, name))
+        }) || (harm.symptom == Symptom::Redirects
+            && config.routes.get(route).is_some_and(|route| route.spec.redirect.is_some()))
     }
 
-    /// True if a changed policy has this consumer in a `deny` rule.
-    fn denies(&self, consumer: &Name) -> bool {
-        let rules =
-            self.objects.values().filter_map(|[_, new]| new.as_ref()?.get("deny")?.as_array()).flatten();
-        rules
-            .filter_map(|rule| rule.get("consumers")?.as_array())
-            .flatten()
-            .any(|name| name == consumer.as_str())
+    /// True if a changed policy names this consumer in a rule of a deny list.
+    fn denies(&self, catalog: &dyn PolicyCatalog, consumer: &Name) -> bool {
+        let mut rules = Vec::new();
+        for ((kind, _), [_, new]) in &self.objects {
+            let (Kind::Policy, Some(policy)) = (kind, new) else { continue };
+            let Some(schema) = policy["type"].as_str().and_then(|name| catalog.schema(name)) else {
+                continue;
+            };
+            for (field, list) in policy.as_object().into_iter().flatten() {
+                if schema.access_list(field, list) == Some(AccessList::Deny) {
+                    rules.extend(list.as_array().into_iter().flatten());
+                }
+            }
+        }
+
+        let mut denied = rules.into_iter().filter_map(|rule: &Value| rule["consumers"].as_array()).flatten();
+        denied.any(|name| name == consumer.as_str())
     }
 
     /// True if the route did not exist before.
@@ -303,7 +320,13 @@ mod tests {
             (Kind::Upstream, "app", json!({"timeout": {"response": "1s"}}), "500"),
             (Kind::Upstream, "app", json!({"targets": []}), "500 down refused"),
             (Kind::Policy, "keys", json!({"in": {}}), "500 refused"),
-            (Kind::Policy, "keys", json!({"deny": [{"consumers": ["eve"]}]}), "500 refused"),
+            (
+                Kind::Policy,
+                "keys",
+                json!({"type": "authorize", "deny": [{"consumers": ["eve"]}]}),
+                "500 refused",
+            ),
+            (Kind::Policy, "keys", json!({"type": "cors", "deny": [{"consumers": ["eve"]}]}), "500 refused"),
             (Kind::Requirement, "narrowed", json!({"for": []}), "500 refused"),
             (Kind::Route, "news", json!({"mirror": []}), "500"),
             (Kind::Route, "news", json!({"request": {}}), ""),
@@ -316,7 +339,10 @@ mod tests {
                 objects: [((kind, Name::new(name).unwrap()), [Some(json!({})), Some(new.clone())])].into(),
                 affects_callers: false,
             };
-            assert_eq!(change.denies(&Name::new("eve").unwrap()), new.get("deny").is_some());
+            assert_eq!(
+                change.denies(&policies::standard(), &Name::new("eve").unwrap()),
+                new["type"] == "authorize"
+            );
             let caused = harms
                 .iter()
                 .filter(|(_, harm)| change.can_cause(&config, &policies::standard(), "shop", harm));

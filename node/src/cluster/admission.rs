@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::OnceLock};
 
 use gateway::Catalog;
 use model::{
-    Change, Config, Violation,
+    Change, Config, PolicyCatalog, Violation,
     cluster::ClusterChange,
     feature::{FEATURE_LEVEL, FeatureLevel, supported_level},
     schema::Marks,
@@ -31,6 +31,10 @@ impl Admission for Checks {
 
     fn recheck(&self, config: &Config, change: &Change) -> CheckResult {
         check_model(&self.0, config, change)
+    }
+
+    fn catalog(&self) -> &dyn PolicyCatalog {
+        &self.0
     }
 
     fn feature_level(&self, command: &Command) -> FeatureLevel {

@@ -149,7 +149,10 @@ impl PhaseWatch {
                 };
                 let other = if now_s.is_some() { Meaning::Outage } else { Meaning::Unclear };
                 let (meaning, excuse) = match &harm.doubt {
-                    _ if any_route(&|change, route| change.intends(&past.config, route, &harm)) => {
+                    _ if any_route(&|change, route| {
+                        change.intends(&past.config, &node.catalog, route, &harm)
+                    }) =>
+                    {
                         (Meaning::Tolerated, "the change intends that".to_owned())
                     }
                     Some(doubt @ Doubt::OneClient(_)) => (Meaning::Tolerated, explain(doubt, "")),

@@ -44,6 +44,7 @@ pub(crate) struct Spec {
     #[serde(rename = "in", default = "source_default")]
     source: SourceSpec,
     /// Accept only these callers. By default, all callers with a valid key.
+    #[schemars(extend("x-access" = "allow"))]
     allow: Option<Allow>,
 }
 

@@ -35,10 +35,10 @@ const METHODS_MAX: usize = 4;
 pub(crate) struct Spec {
     /// Refuse requests that match any rule in this list, even if they also match `allow`.
     #[serde(default)]
-    #[schemars(length(max = ENTRIES_MAX))]
+    #[schemars(length(max = ENTRIES_MAX), extend("x-access" = "deny"))]
     deny: Vec<RuleSpec>,
     /// Accept only requests that match a rule in this list. The default is every request.
-    #[schemars(length(min = 1, max = ENTRIES_MAX))]
+    #[schemars(length(min = 1, max = ENTRIES_MAX), extend("x-access" = "allow"))]
     allow: Option<Vec<RuleSpec>>,
 }
 

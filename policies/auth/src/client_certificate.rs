@@ -27,6 +27,7 @@ const ENTRIES_MAX: usize = 1_000;
 pub(crate) struct Spec {
     /// Accept only these certificates. One match in any of the three lists is enough. The default
     /// is every verified certificate.
+    #[schemars(extend("x-access" = "allow"))]
     allow: Option<Allow>,
     /// Which part of the certificate is the name of the consumer, which must exist. Its limits,
     /// groups and the header `X-Consumer` then work as with `api-key`. The default is none.

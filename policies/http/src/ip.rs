@@ -19,11 +19,11 @@ use crate::reasons;
 pub(crate) struct Spec {
     /// Accept only these addresses and CIDR ranges. The default is all addresses.
     #[serde(default, deserialize_with = "policy::not_null")]
-    #[schemars(extend("x-text" = "plain"))]
+    #[schemars(extend("x-text" = "plain", "x-access" = "allow"))]
     allow: Option<Vec<String>>,
     /// Refuse these addresses and CIDR ranges, even if `allow` has them.
     #[serde(default)]
-    #[schemars(extend("x-text" = "plain"))]
+    #[schemars(extend("x-text" = "plain", "x-access" = "deny"))]
     deny: Vec<String>,
 }
 

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use model::{
-    Change, Config, Kind, Name, Op, Revision, Violation, event::Action, feature::FeatureLevel, rollout::Guard,
+    Change, Config, Kind, Name, Op, PolicyCatalog, Revision, Violation, event::Action, feature::FeatureLevel,
+    policy::NoPolicyTypes, rollout::Guard,
 };
 
 use crate::state::types::Command;
@@ -21,6 +22,11 @@ pub trait Admission: Send + Sync + 'static {
     /// change, because a crash would end one leader after another.
     fn recheck(&self, config: &Config, change: &Change) -> Result<Config, Vec<Violation>> {
         self.check(config, change)
+    }
+
+    /// Returns the policy types of this node.
+    fn catalog(&self) -> &dyn PolicyCatalog {
+        &NoPolicyTypes
     }
 
     /// Returns the feature level needed to read `command`. The leader writes it into the log entry,

@@ -7,6 +7,7 @@ use model::{
     Code, Config, Key, Kind, Name, Op, Revision,
     cluster::{ClusterChange, ClusterOutcome},
     event::Action,
+    policy::NoPolicyTypes,
     rollout::{GuardReport, Verdict},
 };
 
@@ -40,9 +41,11 @@ pub(crate) fn check_edit(waiting: &PendingConfirmation, edit: &Edit, config: &Co
         Op::Delete { kind, .. } => {
             matches!(kind, Kind::Key | Kind::Revocation | Kind::RotatingKey | Kind::Sso)
         }
-        Op::Put { kind: Kind::Consumer, name, .. } => is_untouched(name) && config.only_revokes_access(op, 0),
+        Op::Put { kind: Kind::Consumer, name, .. } => {
+            is_untouched(name) && config.only_revokes_access(op, &NoPolicyTypes, 0)
+        }
         // Certificates have no history, so an open change contains none.
-        Op::Put { kind: Kind::Certificate, .. } => config.only_revokes_access(op, 0),
+        Op::Put { kind: Kind::Certificate, .. } => config.only_revokes_access(op, &NoPolicyTypes, 0),
         Op::Put { kind: Kind::Key, doc, .. } => {
             serde_json::from_slice::<Key>(doc).is_ok_and(|key| is_untouched(&key.consumer))
         }

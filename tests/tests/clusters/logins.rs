@@ -186,7 +186,9 @@ fn a_session_is_refreshed_once_for_all_nodes_and_ends_on_all_nodes() {
     // A freeze refuses only changes that can give access.
     admin.must("PUT", "/v1/consumers/acme", &json!({}));
     let key = admin.must("POST", "/v1/keys", &json!({"consumer": "acme"}));
+    admin.must("PUT", "/v1/policies/blocked", &json!({"type": "ip", "deny": ["192.0.2.1"]}));
     admin.must("PUT", "/v1/cluster/freeze", &json!({"reason": "incident"}));
+    admin.must("PUT", "/v1/policies/blocked", &json!({"type": "ip", "deny": ["192.0.2.1", "192.0.2.2"]}));
     admin.must("DELETE", &format!("/v1/keys/{}", key["id"].as_str().unwrap()), &Value::Null);
     admin.must("PUT", "/v1/consumers/acme", &json!({"disabled": true}));
     assert_eq!(admin.ask("PUT", "/v1/consumers/acme", &json!({})).unwrap().status, 503);

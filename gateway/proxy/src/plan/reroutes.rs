@@ -10,7 +10,7 @@ use gateway_core::{
     observe::samples::RecentRequest,
 };
 use model::{
-    Config, Name, Route,
+    AccessList, Config, Name, PolicyCatalog, Route,
     api::{Reroute, Unprotected},
     objects::Diff,
 };
@@ -134,8 +134,8 @@ fn most_frequent<T>(mut pairs: Vec<T>, share: fn(&T) -> f64) -> Vec<T> {
 pub(super) enum Protection {
     /// Anonymous requests are refused.
     Caller,
-    /// A policy of this stage has entries in this field: `allow` or `deny`.
-    List(Stage, &'static str),
+    /// A policy of this stage has entries in a list of this kind.
+    List(Stage, AccessList),
     /// A policy of this stage, which controls access.
     Access(Stage),
     /// A policy of this type, which checks the content of requests.
@@ -159,9 +159,10 @@ pub(super) fn protections(policies: &Affected<'_>, matched: Matched<'_>) -> Prot
             if policies.policy(name).is_none_or(|policy| policy.declaration().requires_caller()) {
                 add(Protection::Caller);
             }
-            for field in ["allow", "deny"] {
-                if entry.spec.body.get(field).is_some_and(|list| list.is_object() || list.get(0).is_some()) {
-                    add(Protection::List(stage, field));
+            let Some(schema) = policies.kinds.catalog.schema(&entry.spec.kind) else { continue };
+            for (field, value) in &entry.spec.body {
+                if let Some(list) = schema.access_list(field, value) {
+                    add(Protection::List(stage, list));
                 }
             }
         }

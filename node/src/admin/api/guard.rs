@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use cluster_proto::{codec, command};
 use model::{
-    Change, Config, Name, NodeId, Op, Violation,
+    Change, Config, Name, NodeId, Op, PolicyCatalog, Violation,
     api::{GuardChoice, Reroute, Unprotected},
     cluster::Cluster,
     duration,
@@ -66,7 +66,9 @@ pub(super) async fn prepare(
 ) -> Result<Prepared, Refusal> {
     let (cluster, config) = (member.consensus.cluster().borrow().clone(), node.config.borrow().clone());
     let has_history = ops.iter().any(|op| op.target().0.is_in_documents());
-    let Some((duration, first)) = choose(call, &cluster, &config, ops)?.filter(|_| has_history) else {
+    let Some((duration, first)) =
+        choose(&node.catalog, call, &cluster, &config, ops)?.filter(|_| has_history)
+    else {
         return Ok(Prepared::default());
     };
     let duration_ms = base::clock::millis(duration);
@@ -102,6 +104,7 @@ pub(super) async fn prepare(
 
 /// Returns the duration and the first node of the guard, or `None` if the write has none.
 fn choose(
+    catalog: &dyn PolicyCatalog,
     call: &Context,
     cluster: &Cluster,
     config: &Config,
@@ -115,7 +118,9 @@ fn choose(
             Some(DefaultGuard { duration, one_node_first: false })
         }
         // A frozen config only takes changes that revoke access.
-        None => cluster.default_guard.filter(|_| cluster.freeze.is_none() && takes_default(config, ops)),
+        None => {
+            cluster.default_guard.filter(|_| cluster.freeze.is_none() && takes_default(catalog, config, ops))
+        }
     };
     let is_alone = cluster.serving().count() < 2;
     let first = match (call.common.one_node_first.as_deref(), guard) {
@@ -139,8 +144,9 @@ fn choose(
 }
 
 /// True if the operations can be reverted, and do more than revoke access.
-fn takes_default(config: &Config, ops: &[Op]) -> bool {
-    history::check_reversible("", ops).is_ok() && !ops.iter().all(|op| config.only_revokes_access(op, 0))
+fn takes_default(catalog: &dyn PolicyCatalog, config: &Config, ops: &[Op]) -> bool {
+    history::check_reversible("", ops).is_ok()
+        && !ops.iter().all(|op| config.only_revokes_access(op, catalog, 0))
 }
 
 /// Finds a member by its name as `gwctl` prints it, or by its id.
@@ -333,7 +339,7 @@ mod tests {
             (vec![put(Kind::Consumer, r#"{"disabled":true,"groups":["a"]}"#)], true),
             (vec![disable(), delete(Kind::Route)], true),
         ] {
-            assert_eq!(takes_default(&config, &ops), is_guarded, "{ops:?}");
+            assert_eq!(takes_default(&policies::standard(), &config, &ops), is_guarded, "{ops:?}");
         }
     }
 }

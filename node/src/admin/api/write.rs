@@ -213,7 +213,7 @@ async fn propose(
         edit.ops.iter().take(8).map(|op| format!("{} {}", op.target().0, op.target().1)).collect();
     let base = edit.base;
     let needed_keys = rotation::needed_keys(&node.catalog, &edit.ops);
-    let revokes_access = |op: &Op| node.config.borrow().only_revokes_access(op, 0);
+    let revokes_access = |op: &Op| node.config.borrow().only_revokes_access(op, &node.catalog, 0);
     let waits_briefly = call.common.wait.is_none() && edit.ops.iter().any(revokes_access);
     let edit = Edit {
         author: call.caller.label.clone(),

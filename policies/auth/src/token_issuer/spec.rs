@@ -25,6 +25,7 @@ pub(crate) struct Spec {
     #[schemars(length(min = 1, max = 64), extend("x-text" = "plain"))]
     pub(super) audience: Vec<String>,
     /// Give tokens only to these callers. The default is all callers with a valid key.
+    #[schemars(extend("x-access" = "allow"))]
     pub(super) allow: Option<Allow>,
     /// The scopes that clients can get. They get all of them if they don't ask for some.
     #[serde(default)]

@@ -293,7 +293,7 @@ impl ProjectedState<'_> {
         let now_s = now_ms() / 1_000;
         !edit.is_tentative()
             && !edit.ops.is_empty()
-            && edit.ops.iter().all(|op| self.config.only_revokes_access(op, now_s))
+            && edit.ops.iter().all(|op| self.config.only_revokes_access(op, self.admission.catalog(), now_s))
     }
 
     /// True if the cluster itself stores a certificate that an ACME authority has issued.
