@@ -13,6 +13,13 @@ impl Config {
         self.get(Kind::Sso, &login.sso).is_some_and(|sso| sso.changed == login.sso_changed)
     }
 
+    /// True if this operation creates a consumer, or repeats that. Sign-ups get no default guard,
+    /// and don't wait for an open change.
+    pub fn is_sign_up(&self, op: &Op) -> bool {
+        let Op::Put { kind: Kind::Consumer, name, doc } = op else { return false };
+        self.get(Kind::Consumer, name).is_none_or(|old| old.doc == *doc)
+    }
+
     /// True if this operation is part of revoking access, and can't grant any. `now_s` is the
     /// current time, in seconds since the Unix epoch.
     pub fn only_revokes_access(&self, op: &Op, catalog: &dyn PolicyCatalog, now_s: u64) -> bool {

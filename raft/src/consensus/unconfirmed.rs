@@ -1,19 +1,19 @@
 //! The open change on the leader: which edits it allows, the verdict of its guard, and its revert if
 //! nobody confirms it in time.
 
-use std::time::Duration;
+use std::{cell::LazyCell, ops::Deref, time::Duration};
 
 use model::{
-    Code, Config, Key, Kind, Name, Op, Revision,
+    Code, Config, Consumer, Key, Kind, Name, Op, PolicyCatalog, Revision,
     cluster::{ClusterChange, ClusterOutcome},
     event::Action,
-    policy::NoPolicyTypes,
     rollout::{GuardReport, Verdict},
 };
 
 use crate::{
     Error,
     consensus::{Consensus, Edit, Role, forward::ForwardError, proposer::Conditions},
+    runtime::now_ms,
     state::{
         history::Unconfirmed,
         types::{Command, Request, Response},
@@ -30,28 +30,26 @@ const FAILURE_BACKOFF: Duration = Duration::from_secs(10);
 /// The time limit for one attempt.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Checks that an edit is allowed while a change is open. Operators can still revoke keys, tokens,
-/// sessions and client certificates. They can also disable consumers and issue keys, unless the open
-/// change has touched the consumer. Any other edit could make the revert invalid.
-pub(crate) fn check_edit(waiting: &PendingConfirmation, edit: &Edit, config: &Config) -> Result<(), Error> {
+/// Checks that an edit is allowed while a change is open. Operators can still revoke access, add
+/// consumers and issue keys, if the revert of the open change stays valid. `before` returns the
+/// config without the open change. That can be slow, so only a new consumer calls it.
+pub(crate) fn check_edit(
+    waiting: &PendingConfirmation,
+    edit: &Edit,
+    config: &Config,
+    before: impl FnOnce() -> Config,
+    catalog: &dyn PolicyCatalog,
+) -> Result<(), Error> {
     let Unconfirmed { revision, author, guard, .. } = &waiting.change;
-    let is_untouched =
-        |consumer: &Name| config.consumers.get(consumer).is_some_and(|one| one.changed != *revision);
-    let is_allowed = |op: &Op| match op {
-        Op::Delete { kind, .. } => {
-            matches!(kind, Kind::Key | Kind::Revocation | Kind::RotatingKey | Kind::Sso)
-        }
-        Op::Put { kind: Kind::Consumer, name, .. } => {
-            is_untouched(name) && config.only_revokes_access(op, &NoPolicyTypes, 0)
-        }
-        // Certificates have no history, so an open change contains none.
-        Op::Put { kind: Kind::Certificate, .. } => config.only_revokes_access(op, &NoPolicyTypes, 0),
-        Op::Put { kind: Kind::Key, doc, .. } => {
-            serde_json::from_slice::<Key>(doc).is_ok_and(|key| is_untouched(&key.consumer))
-        }
-        Op::Put { kind, .. } => matches!(kind, Kind::Revocation | Kind::RotatingKey),
-        Op::SetCreated { .. } => false,
+    let before = LazyCell::new(before);
+    let now_s = now_ms() / 1_000;
+    let is_allowed = |op: &Op| {
+        let is_urgent = config.only_revokes_access(op, catalog, now_s)
+            || config.is_sign_up(op)
+            || matches!(op, Op::Put { kind: Kind::Key, .. });
+        is_urgent && survives_revert(op, *revision, config, &before)
     };
+
     // While a revert is on one node first, the other nodes would serve the reverted change.
     if (edit.reverts_unconfirmed == Some(*revision) && edit.guard.is_none())
         || (!edit.is_tentative() && edit.ops.iter().all(is_allowed))
@@ -67,6 +65,33 @@ pub(crate) fn check_edit(waiting: &PendingConfirmation, edit: &Edit, config: &Co
         "revision {revision} by {author} {state}. Nothing was changed. To keep it: gwctl confirm; to undo it now: \
          gwctl revert {revision}"
     )))
+}
+
+/// True if the revert of the `open` revision would neither undo this operation, nor fail because
+/// of it.
+fn survives_revert(op: &Op, open: Revision, config: &Config, before: &impl Deref<Target = Config>) -> bool {
+    let is_untouched =
+        |consumer: &Name| config.consumers.get(consumer).is_some_and(|one| one.changed != open);
+    match op {
+        Op::Put { kind: Kind::Consumer, name, .. } if config.consumers.contains_key(name) => {
+            is_untouched(name)
+        }
+        Op::Put { kind: Kind::Consumer, name, doc } => {
+            let Ok(new) = serde_json::from_slice::<Consumer>(doc) else { return false };
+            // The revert restores the old names and aliases, and deletes the new groups.
+            let was_free = |name: &str| before.consumer(name).is_none();
+            let is_new =
+                |group: &Name| config.groups.contains_key(group) && !before.groups.contains_key(group);
+            was_free(name.as_str())
+                && new.aliases.iter().all(|alias| was_free(alias))
+                && !new.groups.iter().any(is_new)
+        }
+        Op::Put { kind: Kind::Key, doc, .. } => {
+            serde_json::from_slice::<Key>(doc).is_ok_and(|key| is_untouched(&key.consumer))
+        }
+        // Only the kinds in documents have a history, so an open change contains no others.
+        _ => !op.target().0.is_in_documents(),
+    }
 }
 
 impl Consensus {
@@ -198,13 +223,54 @@ async fn end_expired(consensus: &Consensus, change: &Unconfirmed, obstacle: Opti
 
 #[cfg(test)]
 mod tests {
-    use model::Change;
+    use model::{Change, policy::NoPolicyTypes};
     use serde_json::json;
 
     use super::*;
 
     fn put(kind: Kind, name: &str, spec: &serde_json::Value) -> Op {
         Op::Put { kind, name: Name::new(name).unwrap(), doc: model::document::canonical(spec) }
+    }
+
+    #[tokio::test]
+    async fn an_open_change_allows_each_sign_up_that_its_revert_can_keep() {
+        let empty = |kind, name| put(kind, name, &json!({}));
+        let mut before = Config::default();
+        let ops = vec![
+            empty(Kind::Group, "gold"),
+            empty(Kind::Consumer, "repeated"),
+            put(Kind::Consumer, "deleted", &json!({"aliases": ["alias"]})),
+        ];
+        before.apply(&Change { base: before.revision, ops });
+
+        let mut config = before.clone();
+        let ops = vec![
+            put(Kind::Group, "gold", &json!({"aliases": ["changed"]})),
+            empty(Kind::Group, "added"),
+            Op::Delete { kind: Kind::Consumer, name: Name::new("deleted").unwrap() },
+        ];
+        config.apply(&Change { base: config.revision, ops });
+        let waiting = PendingConfirmation::from_now(Unconfirmed {
+            revision: config.revision,
+            author: "ana".into(),
+            at_ms: 0,
+            within_ms: Some(60_000),
+            guard: None,
+        });
+
+        for (name, spec, is_allowed) in [
+            ("acme", json!({"groups": ["gold"], "aliases": ["other"]}), true),
+            ("repeated", json!({}), true),
+            ("acme", json!({"groups": ["added"]}), false),
+            ("acme", json!({"aliases": ["alias"]}), false),
+            ("acme", json!({"aliases": ["deleted"]}), false),
+            ("deleted", json!({}), false),
+            ("alias", json!({}), false),
+        ] {
+            let edit = Edit { ops: vec![put(Kind::Consumer, name, &spec)], ..Edit::default() };
+            let checked = check_edit(&waiting, &edit, &config, || before.clone(), &NoPolicyTypes);
+            assert_eq!(checked.is_ok(), is_allowed, "{name}: {spec}");
+        }
     }
 
     #[tokio::test]
@@ -233,7 +299,7 @@ mod tests {
                 &json!({"consumer": consumer, "digest": "0".repeat(64), "hint": "", "issued_at_s": 0}),
             )
         };
-        let check = |edit: Edit| check_edit(&waiting, &edit, &config);
+        let check = |edit: Edit| check_edit(&waiting, &edit, &config, Config::default, &NoPolicyTypes);
         let is_possible = |ops| check(Edit { ops, ..Edit::default() }).is_ok();
         assert!(is_possible(vec![delete(Kind::Key), empty(Kind::Revocation), empty(Kind::RotatingKey)]));
         assert!(is_possible(vec![disable("old"), issue("old"), certificate("new")]));
@@ -241,7 +307,8 @@ mod tests {
             disable("new"),
             issue("new"),
             certificate(""),
-            empty(Kind::Consumer),
+            put(Kind::Consumer, "old", &json!({"groups": ["admins"]})),
+            delete(Kind::Revocation),
             empty(Kind::Route),
             delete(Kind::Secret),
             delete(Kind::Consumer),

@@ -75,7 +75,7 @@ fn a_change_can_be_found_and_undone_with_gwctl() {
     assert!(refused.json()["detail"].as_str().unwrap().contains("control characters"));
 
     gwctl.must("consumer add first --confirm-within 1h");
-    gwctl.fails("consumer add second", 4, "confirm");
+    gwctl.fails("group add second", 4, "confirm");
 }
 
 #[test]

@@ -143,10 +143,10 @@ fn choose(
     Ok(Some((duration, first)))
 }
 
-/// True if the operations can be reverted, and do more than revoke access.
+/// True if the operations can be reverted, and do more than revoke access or add consumers.
 fn takes_default(catalog: &dyn PolicyCatalog, config: &Config, ops: &[Op]) -> bool {
-    history::check_reversible("", ops).is_ok()
-        && !ops.iter().all(|op| config.only_revokes_access(op, catalog, 0))
+    let is_exempt = |op: &Op| config.is_sign_up(op) || config.only_revokes_access(op, catalog, 0);
+    history::check_reversible("", ops).is_ok() && !ops.iter().all(is_exempt)
 }
 
 /// Finds a member by its name as `gwctl` prints it, or by its id.

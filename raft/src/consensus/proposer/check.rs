@@ -13,7 +13,7 @@ use crate::{
     runtime::now_ms,
     state::{
         State,
-        history::Unconfirmed,
+        history::{Past, Unconfirmed},
         outcomes,
         types::{Command, Link, Request},
         waiting::PendingConfirmation,
@@ -45,6 +45,10 @@ struct ProjectedState<'a> {
     /// The ids of the admin tokens that earlier jobs of the batch delete.
     deleted_tokens: Vec<String>,
     waiting: Option<PendingConfirmation>,
+    /// The config before the open change, if a job of this batch has opened that change.
+    before_open: Option<Config>,
+    /// The config and its history before this batch.
+    past: Past,
     admission: &'a dyn Admission,
 }
 
@@ -60,6 +64,8 @@ pub(super) fn check(
     let waiting = history.unconfirmed().map(|change| state_machine.waiting_for(change));
     let mut expected = ProjectedState {
         oldest_base: history.oldest_base(config.revision),
+        before_open: None,
+        past: Past { config: config.clone(), history },
         config,
         made_by,
         cluster: &cluster,
@@ -283,6 +289,7 @@ impl ProjectedState<'_> {
             }
             if let Some(change) = Unconfirmed::new(self.config.revision, &request) {
                 self.waiting = Some(PendingConfirmation::from_now(change));
+                self.before_open = Some(before);
             }
         }
         request
@@ -310,16 +317,21 @@ impl ProjectedState<'_> {
         let is_open = |revision| {
             self.waiting.as_ref().is_some_and(|open| open.change.takes(revision, edit.action.as_ref()))
         };
-        match edit.reverts_unconfirmed {
-            Some(revision) if !is_open(revision) => Err(Error::Conflict {
+        if let Some(revision) = edit.reverts_unconfirmed
+            && !is_open(revision)
+        {
+            return Err(Error::Conflict {
                 what: format!("revision {revision} does not wait for a confirmation any more"),
                 current: self.config.revision,
-            }),
-            _ => self
-                .waiting
-                .as_ref()
-                .map_or(Ok(()), |waiting| unconfirmed::check_edit(waiting, edit, &self.config)),
+            });
         }
+
+        let Some(waiting) = &self.waiting else { return Ok(()) };
+        let before = || match &self.before_open {
+            Some(before) => before.clone(),
+            None => self.past.without_open_change(),
+        };
+        unconfirmed::check_edit(waiting, edit, &self.config, before, self.admission.catalog())
     }
 
     /// Checks that the config and its objects are at the expected revisions.

@@ -108,10 +108,18 @@ impl Past {
     /// the objects of the open change have their old versions. Later revocations are included, and
     /// the revision is the newest. `None` stands for a process that is not the first node.
     pub fn served_by(&self, process: Option<NodeProcess>) -> Config {
-        let mut config = self.config.clone();
         if let Some(open) = self.history.unconfirmed()
             && open.first_node().is_some_and(|first| Some(first) != process)
         {
+            return self.without_open_change();
+        }
+        self.config.clone()
+    }
+
+    /// Returns the current config, with the old versions of the objects of the open change.
+    pub(crate) fn without_open_change(&self) -> Config {
+        let mut config = self.config.clone();
+        if let Some(open) = self.history.unconfirmed() {
             let first_key = |revision| (revision, Kind::ALL[0], Name::min());
             let of_change = first_key(open.revision)..first_key(open.revision.next());
             for ((_, kind, name), old) in self.history.old.range(of_change) {

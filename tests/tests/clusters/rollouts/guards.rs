@@ -54,7 +54,7 @@ fn harmless_changes_stay() {
     expect_verdict(admin, revision, "undecided", None);
     let change = &shop.json("rollout status")["change"];
     assert_eq!((&change["revision"], &change["guard_ms"]), (&json!(revision), &Value::Null), "{change}");
-    shop.refuses("consumer add acme", "confirm");
+    shop.refuses("route set orders --set upstream=v2", "confirm");
     shop.must("confirm");
 
     traffic.wait_for_responses(160);
@@ -96,7 +96,8 @@ fn access_can_be_taken_away_in_both_phases_and_no_revert_returns_it() {
 
         shop.must(&format!("key delete {} --wait all", revoked["id"].as_str().unwrap()));
         shop.must(&format!("consumer set {consumer} --disabled --wait all"));
-        let added = issue("acme");
+        shop.must(&format!("consumer add new-{consumer}"));
+        let added = issue(&format!("new-{consumer}"));
         assert_eq!([&revoked, &disabled, &added].map(accepting_nodes), [0, 0, 3], "{phase}");
         let refused = shop.cluster.admin(1).put_route("other", "20s");
         assert_eq!((refused.status, &refused.json()["code"]), (409, &json!("unconfirmed")));
@@ -136,6 +137,7 @@ fn the_default_guard_has_exceptions_and_wrong_guards_are_refused() {
     // A single node skips the first phase.
     let start = shop.revision();
     let revision = shop.json(&format!("{change} --detach"))["revision"].as_u64().unwrap();
+    shop.must("consumer add during-the-guard");
     let open = &shop.json("rollout status")["change"];
     assert_eq!((&open["revision"], &open["phase"]), (&json!(revision), &json!("all_nodes")), "{open}");
     shop.must("confirm");
@@ -150,6 +152,7 @@ fn the_default_guard_has_exceptions_and_wrong_guards_are_refused() {
     unguarded("POST", "/v1/revert", json!({"revision": revision}));
     assert_eq!(shop.json(&format!("{change} --guard off"))["guard"], Value::Null);
     unguarded("POST", "/v1/rollback", json!({"revision": start}));
+    unguarded("PUT", "/v1/consumers/customer", json!({}));
     unguarded("POST", "/v1/keys", json!({"consumer": "acme"}));
     unguarded("PUT", "/v1/consumers/acme", json!({"disabled": true}));
     unguarded("DELETE", "/v1/consumers/former", Value::Null);
