@@ -201,7 +201,7 @@ impl Node {
         if self.phase() == Phase::Draining {
             return Err("the node is draining".to_owned());
         }
-        if matches!(*self.served.lock(), Served::Starting) {
+        if self.served.lock().is_starting {
             return Err("the node has just started, and applies its files".to_owned());
         }
         match self.member.get() {

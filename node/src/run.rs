@@ -29,7 +29,7 @@ use crate::{
     files::{Files, serve},
     floating_ips,
     identity::NodeIdentity,
-    node::{Node, Phase, served::Served},
+    node::{Node, Phase},
     notify::Notifier,
     os::{data_dir, data_key, descriptors::Descriptors, disk, shutdown_signal},
     rollout::Rollouts,
@@ -82,7 +82,7 @@ pub(crate) async fn run(
     if let Some(files) = &files {
         files.check_cluster(&settings.data, &storage.cluster().borrow(), &storage.config().borrow())?;
     }
-    let served = if files.is_some() { Served::Starting } else { Served::No };
+    let served = files.as_ref().map(|files| files.load_state(&settings.data)).unwrap_or_default();
     let (runner, collector) =
         start::start(settings, catalog, registry, descriptors, storage, identity, served).await?;
     if let Some(files) = files {

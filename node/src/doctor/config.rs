@@ -71,7 +71,7 @@ pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
 
 /// Reports the errors of the files that `gwnode serve` follows.
 pub(super) fn check_served_files(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let Served::Following { name, errors, .. } = &*visit.node.served.lock() else { return Vec::new() };
+    let Served { name, errors, .. } = &*visit.node.served.lock();
     let Some(first) = errors.first() else { return Vec::new() };
     let what = format!("the last save of {name} is not applied: {first}");
     let next = "fix this and the other errors that `gwnode serve` has printed";

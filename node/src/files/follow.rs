@@ -7,15 +7,11 @@ use tokio::task::block_in_place;
 
 use super::{
     Files,
-    ownership::{self, Objects},
+    ownership::{self, LastSave, Objects, SaveEffect},
     serve::LOG_TARGET,
     watch::{POLL_INTERVAL, Watcher},
 };
-use crate::{
-    admin,
-    cluster::member::Member,
-    node::{Node, served::Served},
-};
+use crate::{admin, cluster::member::Member, node::Node, tokens::sha256_hex};
 
 /// The maximum number of objects in the line about a change.
 const NAMED_MAX: usize = 5;
@@ -28,10 +24,20 @@ struct Failure {
     invalid_at: Option<Revision>,
 }
 
+/// Why the node applies the files.
+#[derive(Clone, Copy, PartialEq)]
+enum Trigger {
+    /// The node has started, and has seen no save since.
+    Start,
+    Save,
+}
+
 /// Follows the files until another node joins.
 pub(super) async fn follow(node: &Arc<Node>, member: &Member, files: &Files) {
     let mut watcher = block_in_place(|| Watcher::new(files.paths()));
-    let (mut tried, mut applied, mut failure) = (None, None, None::<Failure>);
+    let mut tried = None;
+    let mut failure: Option<Failure> = None;
+    let mut trigger = Trigger::Start;
     while member.consensus.cluster().borrow().nodes.len() <= 1 {
         let config = member.consensus.config().borrow().clone();
         let is_saved = tried.as_ref() != Some(&watcher.stamps);
@@ -42,12 +48,10 @@ pub(super) async fn follow(node: &Arc<Node>, member: &Member, files: &Files) {
             // Otherwise the next save has begun, and the text may be incomplete.
             if watcher.is_quiet() {
                 let previous = failure.take().filter(|_| !is_saved).map(|failure| failure.errors);
-                let text = read.as_ref().ok().map(|(text, _)| text.clone());
-                // A save without a change must not undo the changes of gwctl.
-                if text.is_none() || text != applied {
-                    failure = Box::pin(apply(node, &config, files, read)).await.err();
-                    applied = if failure.is_none() { text } else { applied };
+                if is_saved && tried.is_some() {
+                    trigger = Trigger::Save;
                 }
+                failure = Box::pin(apply(node, &config, files, read, trigger)).await.err();
                 report(node, files, failure.as_ref(), previous.as_deref());
                 tried = Some(watcher.stamps.clone());
             }
@@ -65,9 +69,12 @@ fn report(node: &Node, files: &Files, failure: Option<&Failure>, previous: Optio
         let (name, revision) = (files.name(), node.config.borrow().revision);
         tracing::error!(target: LOG_TARGET, "{name} is not applied until this is fixed. Revision {revision} stays");
     }
-    let (name, objects) = (files.name(), ownership::load(&node.settings.data).unwrap_or_default());
-    let before = std::mem::replace(&mut *node.served.lock(), Served::Following { name, objects, errors });
-    if matches!(before, Served::Starting) {
+
+    let mut served = node.served.lock();
+    served.errors = errors;
+    let was_starting = std::mem::take(&mut served.is_starting);
+    drop(served);
+    if was_starting {
         super::serve::log_start(node, files);
     }
 }
@@ -77,6 +84,7 @@ async fn apply(
     config: &Config,
     files: &Files,
     read: Result<(String, config_files::Origins), Vec<String>>,
+    trigger: Trigger,
 ) -> Result<(), Failure> {
     let invalid_at = Some(config.revision);
     let (text, origins) = read.map_err(|errors| Failure { errors, invalid_at })?;
@@ -89,30 +97,64 @@ async fn apply(
     let owned = ownership::load(data).unwrap_or_default();
     let document = block_in_place(|| read_document(node, config, &text, &owned)).map_err(invalid)?;
     let objects: Objects = document.objects.keys().cloned().collect();
-    let store =
-        |objects: &Objects| ownership::store(data, objects).map_err(|error| passing(error.to_string()));
-    let (ops, disabled) = ownership::change(config, &document, &owned);
-    if ops.is_empty() {
-        return store(&objects);
-    }
-    // After a crash, either version may be the config.
-    store(&(&owned | &objects))?;
+    let last = LastSave::load(data);
+    let mut effect = block_in_place(|| SaveEffect::new(config, document, &owned, &last));
+    let ops = std::mem::take(&mut effect.ops);
     let summary = summarize(config, &ops);
-    let written = admin::write_served(node, ops, config.revision).await;
-    store(if written.is_ok() { &objects } else { &owned })?;
-    let written = written.map_err(|refusal| refusal.into_violations().map_or_else(passing, invalid))?;
-    tracing::info!(target: LOG_TARGET, "Revision {}: {summary}", written.revision);
-    for name in disabled {
-        tracing::warn!(
-            target: LOG_TARGET,
-            "consumer {name} is no longer in {}, but has keys, so it is only disabled. To delete it: \
-             gwctl key revoke --consumer {name}; gwctl consumer delete {name}",
+
+    let digest = sha256_hex(text.as_bytes());
+    if trigger == Trigger::Start && digest == last.digest && !ops.is_empty() {
+        let error = format!(
+            "the config was changed after this save, by a revert or under `gwnode run`, and a restart does not \
+             undo that. Compare {} with `gwctl export`. Saving it again will {summary}",
             files.name()
         );
+        return Err(Failure { errors: vec![error], invalid_at });
     }
-    written.unprotected.iter().for_each(|loss| tracing::warn!(target: LOG_TARGET, "route {loss}"));
-    written.warnings.iter().for_each(|warning| tracing::warn!(target: LOG_TARGET, "{warning}"));
-    Ok(())
+
+    let store = |objects: &Objects| {
+        node.served.lock().objects.clone_from(objects);
+        ownership::store(data, objects).map_err(|error| passing(error.to_string()))
+    };
+    let mut revision = config.revision;
+    if ops.is_empty() {
+        store(&objects)?;
+    } else {
+        // After a crash, either version may be the config.
+        store(&(&owned | &objects))?;
+        let written = admin::write_served(node, ops, config.revision).await;
+        store(if written.is_ok() { &objects } else { &owned })?;
+        let written = written.map_err(|refusal| refusal.into_violations().map_or_else(passing, invalid))?;
+
+        revision = written.revision;
+        tracing::info!(target: LOG_TARGET, "Revision {revision}: {summary}");
+        written.unprotected.iter().for_each(|loss| tracing::warn!(target: LOG_TARGET, "route {loss}"));
+        written.warnings.iter().for_each(|warning| tracing::warn!(target: LOG_TARGET, "{warning}"));
+    }
+
+    node.served.lock().disabled.clone_from(&effect.disabled);
+    warn_of_consumers(files, &effect);
+    let save = LastSave { digest, revision, disabled: effect.disabled };
+    save.store(data).map_err(|error| passing(error.to_string()))
+}
+
+/// Logs the consumers that differ from the files after a save.
+fn warn_of_consumers(files: &Files, effect: &SaveEffect) {
+    let files = files.name();
+    for name in &effect.kept {
+        tracing::warn!(
+            target: LOG_TARGET,
+            "consumer {name} is no longer in {files}, but has keys or is blocked, so it is only disabled. To \
+             delete it: gwctl key revoke --consumer {name}; gwctl consumer delete {name}"
+        );
+    }
+    for name in &effect.blocked {
+        tracing::warn!(
+            target: LOG_TARGET,
+            "consumer {name} stays blocked, although {files} does not disable it. To end the block: \
+             gwctl consumer set {name} --disabled=false"
+        );
+    }
 }
 
 fn read_document(
@@ -127,7 +169,7 @@ fn read_document(
     }
     if document.objects.is_empty() && !owned.is_empty() {
         // A file that is cut off after its first line must not delete everything.
-        let message = "the document has no objects: to delete the last ones, use gwctl".to_owned();
+        let message = "the document has no objects, so it may be cut off: keep at least one".to_owned();
         return Err(vec![Violation { path: "version".to_owned(), message }]);
     }
     Ok(document)

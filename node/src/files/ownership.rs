@@ -1,15 +1,18 @@
 //! The objects that came from the served files. Only these are deleted when the files lose them.
+//! Likewise, the files enable only the consumers that they have disabled themselves.
 
-use std::{collections::BTreeSet, path::Path};
+use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 use model::{
-    Config, Consumer, Kind, Name, Op,
+    Config, Consumer, Kind, Name, Op, Revision,
     document::{self, Document},
 };
+use serde::{Deserialize, Serialize};
 
 use crate::identity;
 
 const FILE: &str = "served.json";
+const LAST_SAVE_FILE: &str = "served-save.json";
 
 pub(super) type Objects = BTreeSet<(Kind, Name)>;
 
@@ -19,6 +22,7 @@ pub(super) fn load(data: &Path) -> Option<Objects> {
 }
 
 pub(super) fn remove(data: &Path) -> Result<(), identity::Error> {
+    identity::remove_file(&data.join(LAST_SAVE_FILE))?;
     identity::remove_file(&data.join(FILE))
 }
 
@@ -26,26 +30,113 @@ pub(super) fn store(data: &Path, objects: &Objects) -> Result<(), identity::Erro
     identity::write_file(&data.join(FILE), objects)
 }
 
-/// Returns the operations that apply `document`, and remove the `owned` objects that it lacks. A
-/// consumer with keys is only disabled, so that a typo destroys no credentials. Also returns these
-/// consumers.
-pub(super) fn change(config: &Config, document: &Document, owned: &Objects) -> (Vec<Op>, Vec<Name>) {
-    let mut ops = document.change(config, true).ops;
-    ops.retain(|op| !matches!(op, Op::Delete { kind, name } if !owned.contains(&(*kind, name.clone()))));
-    let mut disabled = Vec::new();
-    let with_keys: BTreeSet<&Name> = config.keys.iter().map(|key| &key.consumer).collect();
-    for op in &mut ops {
-        if let Op::Delete { kind: Kind::Consumer, name } = op
-            && with_keys.contains(name)
-            && let Some(entry) = config.consumers.get(name)
-        {
-            // Its groups may be deleted, and another consumer may get its aliases.
-            let consumer =
-                Consumer { disabled: true, labels: entry.spec.labels.clone(), ..Consumer::default() };
-            let doc = document::canonical(&serde_json::json!(consumer));
-            disabled.push(name.clone());
-            *op = Op::Put { kind: Kind::Consumer, name: name.clone(), doc };
+/// The last save that was applied.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct LastSave {
+    /// The SHA-256 of the merged document.
+    pub(super) digest: String,
+    /// The revision of the config after the save.
+    pub(super) revision: Revision,
+    /// The consumers that the files have disabled. An operator has blocked all other disabled ones.
+    pub(super) disabled: BTreeSet<Name>,
+}
+
+impl LastSave {
+    /// Returns the stored record. If it is missing or damaged, the default keeps all blocks.
+    pub(super) fn load(data: &Path) -> Self {
+        identity::read_file(&data.join(LAST_SAVE_FILE)).ok().flatten().unwrap_or_default()
+    }
+
+    pub(super) fn store(&self, data: &Path) -> Result<(), identity::Error> {
+        identity::write_file(&data.join(LAST_SAVE_FILE), self)
+    }
+
+    /// True if the files have disabled this consumer, and nobody has changed it since.
+    fn has_disabled(&self, config: &Config, name: &Name) -> bool {
+        self.disabled.contains(name)
+            && config.consumers.get(name).is_some_and(|entry| entry.changed <= self.revision)
+    }
+
+    /// True if an operator has disabled this consumer.
+    fn is_blocked(&self, config: &Config, name: &Name) -> bool {
+        config.consumers.get(name).is_some_and(|entry| entry.spec.disabled)
+            && !self.has_disabled(config, name)
+    }
+}
+
+/// The effect of a save on the config.
+#[derive(Default)]
+pub(super) struct SaveEffect {
+    pub(super) ops: Vec<Op>,
+    /// The next value of [`LastSave::disabled`].
+    pub(super) disabled: BTreeSet<Name>,
+    /// The consumers that stay blocked, although the files don't disable them.
+    pub(super) blocked: Vec<Name>,
+    /// The consumers that the files have lost, but that are disabled instead of deleted.
+    pub(super) kept: Vec<Name>,
+}
+
+impl SaveEffect {
+    /// Plans to apply `document`, and to remove the `owned` objects that it lacks.
+    pub(super) fn new(config: &Config, mut document: Document, owned: &Objects, last: &LastSave) -> Self {
+        let disabled = last.disabled.iter().filter(|name| last.has_disabled(config, name)).cloned().collect();
+        let mut effect = Self { disabled, ..Self::default() };
+        effect.keep_blocks(config, &mut document, last);
+
+        effect.ops = document.change(config, true).ops;
+        effect
+            .ops
+            .retain(|op| !matches!(op, Op::Delete { kind, name } if !owned.contains(&(*kind, name.clone()))));
+        effect.keep_consumers(config, last);
+        effect
+    }
+
+    /// Disables each consumer of `document` that an operator has blocked.
+    fn keep_blocks(&mut self, config: &Config, document: &mut Document, last: &LastSave) {
+        let consumers = document.objects.iter_mut().filter(|((kind, _), _)| *kind == Kind::Consumer);
+        for ((_, name), doc) in consumers {
+            let Ok(mut consumer) = serde_json::from_slice::<Consumer>(doc) else { continue };
+            if consumer.disabled {
+                self.disabled.insert(name.clone());
+            } else if last.is_blocked(config, name) {
+                self.blocked.push(name.clone());
+                consumer.disabled = true;
+                *doc = to_doc(&consumer);
+            } else {
+                self.disabled.remove(name);
+            }
+
+            // The end of a block leaves `disabled: false`, which is no difference to the files.
+            if let Some(old) = config.consumers.get(name).filter(|old| *old.spec == consumer) {
+                *doc = Arc::clone(&old.doc);
+            }
         }
     }
-    (ops, disabled)
+
+    /// Disables consumers with keys or with a block instead of deleting them, so that a typo
+    /// destroys no credentials and ends no block.
+    fn keep_consumers(&mut self, config: &Config, last: &LastSave) {
+        let with_keys: BTreeSet<&Name> = config.keys.iter().map(|key| &key.consumer).collect();
+        for op in &mut self.ops {
+            let Op::Delete { kind: Kind::Consumer, name } = &*op else { continue };
+            let Some(old) = config.consumers.get(name) else { continue };
+
+            // Its groups may be deleted. Another consumer may get its aliases, unless they are blocked.
+            let mut consumer =
+                Consumer { disabled: true, labels: old.spec.labels.clone(), ..Consumer::default() };
+            if last.is_blocked(config, name) {
+                consumer.aliases.clone_from(&old.spec.aliases);
+            } else if with_keys.contains(name) {
+                self.disabled.insert(name.clone());
+            } else {
+                continue;
+            }
+            self.kept.push(name.clone());
+            *op = Op::Put { kind: Kind::Consumer, name: name.clone(), doc: to_doc(&consumer) };
+        }
+    }
+}
+
+fn to_doc(consumer: &Consumer) -> Arc<[u8]> {
+    document::canonical(&serde_json::json!(consumer))
 }

@@ -11,7 +11,11 @@ use model::{
     document::Document,
 };
 
-use super::{Files, follow::follow, ownership};
+use super::{
+    Files,
+    follow::follow,
+    ownership::{self, LastSave},
+};
 use crate::{
     cluster::member::Member,
     identity::NodeIdentity,
@@ -68,6 +72,18 @@ impl Files {
         Ok(())
     }
 
+    /// Returns the state of a node that starts. The state does not depend on the content of the
+    /// files, which may be broken.
+    pub(crate) fn load_state(&self, data: &Path) -> Served {
+        Served {
+            is_starting: true,
+            name: self.name(),
+            objects: ownership::load(data).unwrap_or_default(),
+            disabled: LastSave::load(data).disabled,
+            errors: Vec::new(),
+        }
+    }
+
     /// Fails if the files may be older than the config: if the cluster has other members, or if they
     /// would change an object of a cluster that has not followed files.
     pub(crate) fn check_cluster(
@@ -119,7 +135,7 @@ pub(crate) async fn run((node, files): (Arc<Node>, Files)) {
         ),
     }
     Box::pin(follow(&node, &member, &files)).await;
-    *node.served.lock() = Served::No;
+    *node.served.lock() = Served::default();
     if let Err(error) = ownership::remove(&node.settings.data) {
         tracing::warn!(%error, "the list of the objects from the files was not cleared");
     }

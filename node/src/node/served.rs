@@ -2,35 +2,55 @@
 
 use std::collections::BTreeSet;
 
-use model::{Kind, Name, Op};
+use model::{Config, Consumer, Kind, Name, Op, Violation};
 
-/// Whether the node follows files.
-#[derive(Debug)]
-pub(crate) enum Served {
-    /// The node was started with `run`, or its cluster has grown.
-    No,
-    /// The node has not tried to apply the files yet.
-    Starting,
-    /// The node applies each save.
-    Following {
-        /// The paths, as the user has written them.
-        name: String,
-        /// The objects that came from the files.
-        objects: BTreeSet<(Kind, Name)>,
-        /// Why the last save is not applied. Empty if it is.
-        errors: Vec<String>,
-    },
+/// The files that the node follows. The default is for a node that follows none, because it was
+/// started with `run`, or its cluster has grown.
+#[derive(Debug, Default)]
+pub(crate) struct Served {
+    /// True until the node has tried to apply the files.
+    pub(crate) is_starting: bool,
+    /// The paths, as the user has written them.
+    pub(crate) name: String,
+    /// The objects that came from the files.
+    pub(crate) objects: BTreeSet<(Kind, Name)>,
+    /// The consumers that the files have disabled.
+    pub(crate) disabled: BTreeSet<Name>,
+    /// Why the last save is not applied. Empty if it is.
+    pub(crate) errors: Vec<String>,
 }
 
 impl Served {
-    /// Returns a warning if the next save will overwrite one of these operations.
-    pub(crate) fn overwrite_warning(&self, ops: &[Op]) -> Option<String> {
-        let Self::Following { name: files, objects, .. } = self else { return None };
-        let mut targets = ops.iter().map(Op::target);
-        let (kind, name) = targets.find(|(kind, name)| objects.contains(&(*kind, (*name).clone())))?;
-        Some(format!(
-            "{kind} {name} comes from {files}, so the next save or restart will overwrite this change. \
-             Make the change there too"
-        ))
+    /// Returns a violation for the first of these operations that the next save would undo.
+    pub(crate) fn find_overwritten(&self, config: &Config, ops: &[Op]) -> Option<Violation> {
+        let (kind, name) = ops.iter().find(|op| self.overwrites(config, op))?.target();
+
+        let mut message = format!(
+            "comes from {}, whose next save would undo this change. Make the change there",
+            self.name
+        );
+        if kind == Kind::Consumer && !self.disabled.contains(name) {
+            message += &format!(". To block the consumer now: gwctl consumer set {name} --disabled");
+        }
+        Some(Violation { path: format!("{}.{name}", kind.plural()), message })
+    }
+
+    fn overwrites(&self, config: &Config, op: &Op) -> bool {
+        let (kind, name) = op.target();
+        if !self.objects.contains(&(kind, name.clone())) {
+            return false;
+        }
+        let Op::Put { doc, .. } = op else { return true };
+
+        // A save keeps the block of a consumer, so operators may begin and end one.
+        if kind == Kind::Consumer
+            && !self.disabled.contains(name)
+            && let Some(old) = config.consumers.get(name)
+            && let Ok(mut new) = serde_json::from_slice::<Consumer>(doc)
+        {
+            new.disabled = old.spec.disabled;
+            return new != *old.spec;
+        }
+        config.get(kind, name).is_none_or(|old| old.doc != *doc)
     }
 }

@@ -44,6 +44,16 @@ impl Served {
         until("the node is ready", || self.node.admin.is_ready().then_some(()));
     }
 
+    fn restart(&mut self) {
+        self.node.stop();
+        self.start();
+    }
+
+    /// Runs a command that must be refused, because a save would undo it.
+    fn refuses(&self, line: &str) {
+        self.gwctl.fails(line, 1, "gateway.yaml, whose next save would undo this change");
+    }
+
     fn status(&self, path: &str) -> u16 {
         http::get(self.node.proxy, path, &[]).unwrap().status
     }
@@ -64,9 +74,10 @@ fn saves_are_applied_without_a_failed_request_and_keep_the_objects_of_gwctl() {
     let load = Load::start(&[served.node.proxy], 1, 100, "/a");
     let own = "{match: [{path: {exact: /own}}], respond: {status: 200}}";
     let added = served.gwctl.feed("route add own -f -", own);
-    assert!(added.code == 0 && !added.err.contains("overwrite"), "{added:?}");
-    let changed = served.gwctl.run("route set b --set respond.status=202");
-    assert!(changed.err.contains("the next save or restart will overwrite"), "{changed:?}");
+    assert_eq!(added.code, 0, "{added:?}");
+    served.refuses("route set b --set respond.status=202");
+    served.refuses("rollback 0 --yes");
+    assert_eq!(served.node.admin.ask("DELETE", "/v1/routes/b", &json!(null)).unwrap().status, 422);
 
     // An editor that replaces the file.
     let temporary = served.dir.path().join("new");
@@ -123,16 +134,14 @@ fn a_broken_file_ends_only_the_first_start() {
         until(problem, || served.gwctl.run("doctor -o json").out.contains(problem).then_some(()));
         assert_eq!(served.status("/a"), 200, "{problem}");
     }
-    // The text that was applied last undoes no change of gwctl.
-    served.gwctl.must("route set a --set respond.status=201");
     fs::write(&served.file, routes(&[("a", 200)])).unwrap();
     until("the problem ends", || (!served.gwctl.run("doctor").out.contains("gateway.yaml")).then_some(()));
-    assert_eq!(served.status("/a"), 201);
 
     fs::write(&served.file, broken).unwrap();
     served.node.kill();
     served.start();
-    assert_eq!(served.status("/a"), 201);
+    assert_eq!(served.status("/a"), 200);
+    served.refuses("route set a --set respond.status=201");
     fs::write(&served.file, routes(&[("a", 202)])).unwrap();
     served.wait_for("/a", 202);
 }
@@ -163,6 +172,57 @@ fn a_consumer_with_keys_is_only_disabled() {
     served.gwctl.fails("consumer get idle", 3, "idle");
     fs::write(&served.file, &whole).unwrap();
     wait_for(200);
+}
+
+#[test]
+fn a_block_outlasts_saves_and_restarts_until_somebody_ends_it() {
+    let text = |status, consumers: &str| format!("{}consumers: {{{consumers}}}", routes(&[("a", status)]));
+    let save = |served: &Served, status, consumers: &str| {
+        fs::write(&served.file, text(status, consumers)).unwrap();
+        served.wait_for("/a", status);
+    };
+    let is_blocked = |served: &Served| {
+        served.node.admin.must("GET", "/v1/consumers/acme", &json!(null))["spec"]["disabled"] == true
+    };
+
+    let mut served = Served::started(&text(200, "acme: {disabled: true}"));
+    served.refuses("consumer set acme --disabled=false");
+    save(&served, 201, "acme: {}");
+    assert!(!is_blocked(&served), "the file ends its own block");
+
+    fs::write(&served.file, "{").unwrap();
+    served.wait_for_log("is not applied");
+    served.refuses("consumer set acme --disabled --label a=b");
+    served.gwctl.must("consumer set acme --disabled");
+    for (status, consumers) in
+        [(200, "acme: {disabled: false, labels: {a: b}}"), (201, ""), (202, "acme: {}")]
+    {
+        save(&served, status, consumers);
+        assert!(is_blocked(&served), "{consumers}");
+    }
+    served.restart();
+    assert!(is_blocked(&served));
+
+    served.gwctl.must("consumer set acme --disabled=false");
+    served.restart();
+    assert!(!is_blocked(&served));
+    assert!(!served.node.log_text().contains("a restart does not undo that"));
+}
+
+#[test]
+fn a_restart_with_the_same_file_changes_nothing() {
+    let mut served = Served::started(&routes(&[("a", 200)]));
+    let serve = std::mem::replace(&mut served.node.subcommand, vec!["run".to_owned()]);
+    served.restart();
+    served.node.admin.must("POST", "/v1/apply", &json!({"document": routes(&[("a", 403)])}));
+
+    served.node.subcommand = serve;
+    served.restart();
+    served.wait_for_log("Saving it again will update route a");
+    served.wait_for("/a", 403);
+
+    fs::write(&served.file, routes(&[("a", 200)])).unwrap();
+    served.wait_for("/a", 200);
 }
 
 #[test]

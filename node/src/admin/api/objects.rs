@@ -274,6 +274,9 @@ async fn preview(node: &Node, call: &Context, config: &Config, change: Change) -
     }
     let (counts, steps) = steps::describe(View::new(node, &call.caller, config), &change.ops);
     let mut warnings = warnings::deleted_routes(config, &change.ops);
+    // This is no error, so that users can plan a copy of a served file before they save it.
+    let overwritten = node.served.lock().find_overwritten(config, &change.ops);
+    warnings.extend(overwritten.map(|violation| violation.to_string()));
     warnings.extend(warnings::certificates(node, config, &change.ops));
     warnings.extend(warnings::bypasses(node, config, warnings::routing_ops(&change.ops)).await);
     let reroutes::Effects { reroutes, unprotected } = reroutes::find(node, config, change.ops).await?;

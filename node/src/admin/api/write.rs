@@ -192,6 +192,7 @@ async fn propose(
     check_still_allowed(member, call)?;
     options.check(member)?;
     check_policy_types(node, member, &edit.ops)?;
+    check_served_files(node, member, call, &edit)?;
     if options.confirm_within.is_some() {
         history::check_reversible("confirm_within", &edit.ops)?;
     }
@@ -202,9 +203,6 @@ async fn propose(
     let before = member.consensus.config().borrow().clone();
     warnings.extend(warnings::deleted_routes(&before, &edit.ops));
     warnings.extend(warnings::certificates(node, &before, &edit.ops));
-    if call.action.request != SERVE_REQUEST {
-        warnings.extend(node.served.lock().overwrite_warning(&edit.ops));
-    }
     // With a first node, that node has found these warnings.
     let routing_ops = if checked_warnings.is_none() { warnings::routing_ops(&edit.ops) } else { Vec::new() };
     warnings.extend(checked_warnings.unwrap_or_default());
@@ -274,6 +272,21 @@ async fn propose(
     warnings.extend(warnings::bypasses(node, &config, routing_ops).await);
     let guarded = has_guard && changed;
     Ok(WriteResult { revision, changed, lagging, warnings, unprotected, guarded, ..WriteResult::default() })
+}
+
+/// Fails if the next save of the files of `gwnode serve` would undo the edit. An open change can
+/// still be reverted, because it blocks all saves.
+fn check_served_files(node: &Node, member: &Member, call: &Context, edit: &Edit) -> Result<(), Refusal> {
+    let has_grown = member.consensus.cluster().borrow().nodes.len() > 1;
+    if has_grown || call.action.request == SERVE_REQUEST || edit.reverts_unconfirmed.is_some() {
+        return Ok(());
+    }
+
+    let config = member.consensus.config().borrow().clone();
+    match node.served.lock().find_overwritten(&config, &edit.ops) {
+        Some(violation) => Err(Refusal::violations(vec![violation])),
+        None => Ok(()),
+    }
 }
 
 /// Fails if a reachable member lacks the type of a policy. That member could not install the config,
