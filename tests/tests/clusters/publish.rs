@@ -11,10 +11,11 @@ fn a_customer_changes_tiers_without_losing_access() {
     let blocks = blocks(include_str!("../../../docs/recipes/publish.md"));
     let example = |part: &str| blocks.iter().find(|block| block.text.contains(part)).unwrap().text.as_str();
     // With limits per day, the count does not fall during the test.
-    let tiers = example("small-shop: ").replace("per: 1m", "per: 1d");
+    let tiers = example("customer-keys:").replace("per: 1m", "per: 1d");
     let route = "routes: {invoices: {policies: [customer-keys, per-customer], respond: {status: 200}}}";
     let applied = gwctl.feed("apply -f - --wait all", &format!("{tiers}{route}"));
     assert_eq!(applied.code, 0, "{}", applied.err);
+    gwctl.must(example("gwctl consumer add").lines().next().unwrap().trim_start_matches("gwctl "));
     let issued = gwctl.json("key create --consumer small-shop --wait all");
     let headers = [("x-api-key", issued["key"].as_str().unwrap())];
     let status = || http::get(cluster.nodes[0].proxy, "/invoices/7", &headers).unwrap().status;
