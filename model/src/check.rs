@@ -10,6 +10,7 @@ mod canary;
 mod certificate;
 mod compose;
 mod floating_ip;
+pub mod foreign_syntax;
 mod health;
 mod overlap;
 mod ownership;

@@ -129,7 +129,12 @@ Deno.test("different matches look different", () => {
     { path: { regex: "/a" }, scheme: "https" },
     { headers: { beta: { exact: "1" }, cookie: { present: false } }, query: { v: { regex: "2" } } },
   ];
-  assert.deepEqual(matches({ match }), ["/a", "GET /a*", "~/a [https]", "/* [beta: 1] [no cookie] [?v=~2]"]);
+  assert.deepEqual(matches({ match }), [
+    "exact /a",
+    "GET /a",
+    "regex /a [https]",
+    "/ [beta: 1] [no cookie] [?v=~2]",
+  ]);
 });
 
 Deno.test("a change counts as undone only by a revert of its objects", () => {

@@ -2,7 +2,7 @@
 
 use regex_syntax::hir::{Hir, HirKind};
 
-use super::{Violations, text};
+use super::{Violations, foreign_syntax, text};
 use crate::{
     Route,
     route::{Match, PathMatch, PathRewrite, class_contains},
@@ -34,13 +34,19 @@ pub(super) fn check_path(text: &str, is_raw: bool) -> Result<(), String> {
 }
 
 /// Checks a path condition. `location` is its path within the route.
-pub(super) fn check_match(location: &str, path: &PathMatch, is_raw: bool, violations: &mut Violations) {
-    let (field, result) = match path {
+pub(super) fn check_match(location: &str, path: &PathMatch, route: &Route, violations: &mut Violations) {
+    let is_raw = route.raw_path;
+    let (field, mut result) = match path {
         PathMatch::Exact(path) => ("exact", check_path(path, is_raw)),
         PathMatch::Prefix(path) => ("prefix", check_path(path, is_raw)),
         PathMatch::Regex(regex) => ("regex", check_regex(regex, is_raw)),
         PathMatch::Template(path) => ("template", check_template(path, is_raw)),
     };
+
+    // The Gateway API defines how its paths are read. Its controller reports wildcards in a status.
+    if route.kubernetes.is_none() {
+        result = foreign_syntax::check(path).and(result);
+    }
     violations.report(format!("{location}.{field}"), result);
 }
 
@@ -74,7 +80,8 @@ pub(super) fn check_rewrite(
         }
         Some(PathRewrite::Prefix(path)) => {
             violations.report(format!("{location}.prefix"), check_path(path, route.raw_path));
-            if route.kubernetes.is_none() && (path.contains('{') || find_numbered_group(path).is_some()) {
+            if route.kubernetes.is_none() && (path.contains('{') || check_placeholders(path, route).is_err())
+            {
                 let message = "can't have variables: the rest of the path follows by itself. For expressions, \
                                write `full`";
                 violations.add(format!("{location}.prefix"), message);
@@ -97,17 +104,32 @@ pub(super) fn check_placeholders(text: &str, route: &Route) -> Result<(), String
         return Ok(());
     }
 
-    let literal = template::without_expressions(text);
+    // `${1}` and `${id}` would be a dollar sign and an expression.
+    let literal = template::without_expressions(&text.replace("${", "$"));
     check_numbered_groups(&literal).map_err(|error| format!("{error}, or %24 for a dollar sign"))?;
 
     let (path, _) = template::split_query(&literal);
-    if let Some(segment) = path.split('/').find(|segment| *segment == "*" || segment.starts_with(':')) {
+    let is_placeholder = |segment: &&str| {
+        segment.starts_with(['*', ':'])
+            || segment.split('$').skip(1).any(|rest| starts_with_parameter(rest, route))
+    };
+    if let Some(segment) = path.split('/').find(is_placeholder) {
         return Err(format!(
             "{segment} is not replaced: write {{request.params.NAME}} for a variable of the match's \
              template, or percent-encode the character"
         ));
     }
     Ok(())
+}
+
+/// True if the first word of `text` is the name of a path parameter of the route.
+fn starts_with_parameter(text: &str, route: &Route) -> bool {
+    let name = text.split(|char: char| !char.is_ascii_alphanumeric() && char != '_').next().unwrap_or(text);
+    route.matches.iter().any(|matching| match &matching.path {
+        Some(PathMatch::Template(path)) => template::variables(path).any(|variable| variable.name == name),
+        Some(PathMatch::Regex(regex)) => regex.contains(&format!("<{name}>")),
+        _ => false,
+    })
 }
 
 /// Refuses `$1` to `$9` in a text whose expressions are removed.

@@ -1,6 +1,6 @@
 //! Validates requirements.
 
-use super::{Violations, path, route::check_policies, text};
+use super::{Violations, foreign_syntax, path, route::check_policies, text};
 use crate::{
     Requirement,
     requirement::{SHARES_MAX, Share},
@@ -38,10 +38,10 @@ fn check_share(share: &str) -> Result<(), String> {
     if !host.is_empty() {
         text::check_host_pattern(host)?;
     }
-    if prefix.contains(['*', '{', '}', ';']) || share.contains("//") {
+    if foreign_syntax::check_literal(prefix).is_err() || prefix.contains(';') || share.contains("//") {
         return Err(format!(
-            "{share:?} must have a plain prefix, without wildcards, `;` and `//`: it includes all paths \
-             below it"
+            "{share:?} must have a plain prefix, without wildcards, placeholders, a query, `;` and `//`: \
+             it includes all paths below it"
         ));
     }
     let is_needed = |escape: &str| {
@@ -87,7 +87,7 @@ mod tests {
             assert!(check_share(share).is_ok() && pattern.is_match(share), "{share}");
         }
         let bad = "//admin **/a */a/* A.example a:443/b https://a/b a. a/b/* a/{id} a/b;c a//b a// a/b/.. \
-                   a/%61 a/b%2Fc a/%c3%a9 a/% a/b?c a/\u{e9}";
+                   a/%61 a/b%2Fc a/%c3%a9 a/% a/b?c a/:id /a$ /a/.+ /v[0-9] a/\u{e9}";
         for share in bad.split(' ').chain([""]) {
             assert!(check_share(share).is_err(), "{share}");
         }

@@ -31,7 +31,7 @@ pub(super) fn check(route: &Route, violations: &mut Violations) {
         }
     }
     for (at, matching) in route.matches.iter().enumerate() {
-        check_match(at, matching, route.raw_path, violations);
+        check_match(at, matching, route, violations);
     }
     check_labels(&route.labels, violations);
     check_policies("policies", &route.policies, violations);
@@ -144,10 +144,10 @@ pub(super) fn check_policies(location: &str, policies: &[Name], violations: &mut
     }
 }
 
-fn check_match(at: usize, matching: &Match, is_raw: bool, violations: &mut Violations) {
+fn check_match(at: usize, matching: &Match, route: &Route, violations: &mut Violations) {
     let location = |rest: &str| format!("match[{at}].{rest}");
     if let Some(condition) = &matching.path {
-        path::check_match(&location("path"), condition, is_raw, violations);
+        path::check_match(&location("path"), condition, route, violations);
     }
     for (n, method) in matching.methods.iter().enumerate() {
         violations.report(location(&format!("methods[{n}]")), text::check_method(method));

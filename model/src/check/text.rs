@@ -150,7 +150,7 @@ pub(super) fn check_method(text: &str) -> Result<(), String> {
     let plain = text.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'-');
     match http::Method::from_bytes(text.as_bytes()) {
         Ok(http::Method::CONNECT) => Err("the method CONNECT is not supported".to_owned()),
-        Ok(_) if matches!(text, "ANY" | "ALL") => {
+        Ok(_) if super::foreign_syntax::is_method_wildcard(text) => {
             Err(format!("{text} is not a method: name each one. A match without methods takes all"))
         }
         Ok(_) if plain && text.len() <= 32 => Ok(()),

@@ -12,9 +12,11 @@ import { tableCard } from "./table.js";
 /** @param {Api.Route} route */
 export const hosts = (route) => route.hosts ?? ["(any host)"];
 
-/** As `/exact`, `/prefix*`, `/template/{id}` or `~regex`. @param {Api.PathMatch} path */
-const pathText = ({ exact, template, regex, prefix = "/" }) =>
-  exact ?? template ?? (regex ? `~${regex}` : `${prefix}*`);
+/** As in gwctl: `/prefix`, or the kind and the path, as `exact /a`. @param {Api.PathMatch} path */
+function pathText(path) {
+  const [kind, text] = Object.entries(path)[0] ?? ["prefix", "/"];
+  return kind === "prefix" ? text : `${kind} ${text}`;
+}
 
 /** As `[x-beta: 1]` or `[no cookie]`. @param {Record<string, Api.ValueMatch>} conditions @param {string} prefix @param {string} sign */
 function conditionTexts(conditions, prefix, sign) {

@@ -1,0 +1,165 @@
+//! Finds the wildcards and placeholders of other routers in matches, which Phalanx would read
+//! differently. With `prefix: /admin/*`, the policies of a route would not protect `/admin/7`.
+//!
+//! Real paths have some of the same characters, and are accepted: `/v1/a:b`, `/$metadata`,
+//! `/~user`, `/items(1)` and `/a[0]`.
+
+use std::sync::LazyLock;
+
+use regex::Regex;
+
+use crate::{route::PathMatch, template};
+
+/// `/:id`, `{id}`, `<id>` and `/[id]`.
+static PLACEHOLDER: LazyLock<Regex> =
+    LazyLock::new(|| compile(r"[/.-]:[A-Za-z_]|[{}<>]|/\[+[A-Za-z_.]+\]+(/|$)"));
+/// Anchors, classes, quantifiers and alternatives, and the `~` of nginx and Kong.
+static REGEX_SYNTAX: LazyLock<Regex> =
+    LazyLock::new(|| compile(r"^~|[\^|\\]|\$$|\.[*+]|[\])][*+?]|\(\?|\(/|/\(|/\?$|\[[^/]*[0-9A-Za-z]-.*\]"));
+/// A `*` in a regex that repeats only a slash, or the last letter of a word.
+static GLOB_IN_REGEX: LazyLock<Regex> = LazyLock::new(|| compile(r"/\*($|[$*/]|\\?\.[a-z])|[a-z]{2}\*\$?$"));
+/// `/:id` in a regex.
+static PLACEHOLDER_IN_REGEX: LazyLock<Regex> = LazyLock::new(|| compile("/:[A-Za-z_]+($|[$/(?])"));
+
+fn compile(pattern: &str) -> Regex {
+    Regex::new(pattern).expect("the pattern is valid")
+}
+
+/// Checks a path condition of any kind.
+pub(super) fn check(path: &PathMatch) -> Result<(), String> {
+    match path {
+        PathMatch::Exact(path) | PathMatch::Prefix(path) => check_literal(path),
+        PathMatch::Template(path) => check_template(path),
+        PathMatch::Regex(regex) => check_regex(regex),
+    }
+}
+
+/// True for the names with which other routers match all methods.
+pub fn is_method_wildcard(method: &str) -> bool {
+    matches!(method, "ANY" | "ALL")
+}
+
+/// Checks an exact path or a prefix.
+///
+/// # Errors
+/// Names the right spelling if the path seems to be a pattern.
+pub fn check_literal(path: &str) -> Result<(), String> {
+    let stem = path.trim_end_matches(['*', '.', '/']);
+    let advice = if REGEX_SYNTAX.is_match(path) {
+        "write a regular expression as `regex: /users/[0-9]+`. A `prefix` takes all paths below it".to_owned()
+    } else if PLACEHOLDER.is_match(path) {
+        "write a path parameter as `template: /users/{id}`".to_owned()
+    } else if stem.contains('*') {
+        "for any one segment, write `template: /users/{id}/keys`. Other patterns need a `regex`".to_owned()
+    } else if path.contains('*') || path.ends_with("/...") {
+        format!("write `prefix: /{}`, which takes all paths below it", stem.trim_start_matches('/'))
+    } else if path.contains('?') {
+        "match a query parameter with `query: {page: {exact: \"1\"}}`".to_owned()
+    } else if path.contains(",/") {
+        "write one entry of `match` for each path".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(format!("{path:?} would be compared literally: {advice}"))
+}
+
+/// Checks the literal segments of a path template.
+///
+/// # Errors
+/// Names the right spelling if one of them seems to be a pattern.
+pub fn check_template(path: &str) -> Result<(), String> {
+    check_literal(&template::without_expressions(path)).map_err(|_| {
+        format!(
+            "{path:?} would be compared literally outside of braces: write {{name}} for one segment, and \
+             {{name...}} for the rest of the path. Other patterns need a `regex`"
+        )
+    })
+}
+
+/// Checks a regular expression for paths. One that begins with `(?:` is always accepted.
+///
+/// # Errors
+/// Names the right spelling if it seems to be a glob, or to match only the beginning of a path.
+pub fn check_regex(regex: &str) -> Result<(), String> {
+    if regex.starts_with("(?:") {
+        return Ok(());
+    }
+
+    let has_start_anchor = regex.trim_start_matches("(?i)").replace(['\\', '('], "").starts_with("^/");
+    let has_end = regex.ends_with('$') || regex.contains(".*") || regex.contains(".+");
+    let advice = if GLOB_IN_REGEX.is_match(regex) {
+        "repeats only the character before `*`: write `.*` for any text, or `/?` for an optional slash"
+    } else if PLACEHOLDER_IN_REGEX.is_match(regex) {
+        "has a literal colon: write `(?<id>[^/]+)` for a path parameter, or `[:]` for a colon"
+    } else if regex.ends_with('/') || (has_start_anchor && !has_end) {
+        "must fit the whole path: append `.*` to take longer paths too, or `$` if the path ends here"
+    } else {
+        return Ok(());
+    };
+    Err(format!("{regex:?} {advice}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use crate::check::Violations;
+
+    /// Returns the messages of all checks of a route.
+    fn errors(mut route: Value) -> Vec<String> {
+        route["upstream"] = json!("u");
+        let mut violations = Violations { list: Vec::new(), object: String::new() };
+        crate::check::route::check(&serde_json::from_value(route).unwrap(), &mut violations);
+        violations.list.into_iter().map(|violation| violation.message).collect()
+    }
+
+    #[test]
+    fn a_pattern_of_another_router_is_refused_with_the_right_spelling() {
+        for (field, paths, advice) in [
+            ("prefix", "/admin/* /admin* /admin/** /admin/...", "`prefix: /admin`"),
+            ("exact", "* /*", "`prefix: /`"),
+            ("prefix", "/a/:id /a/:id? /a.:type /a/{id} /a/<int:id> /a/[id] /a/*/b /*.php", "`template: "),
+            ("prefix", "/a/(.*) /a/.+ ~/a ^/a /a$ /v[0-9] /(a|b) /a/?", "`regex: "),
+            ("exact", "/a?b=c", "`query: "),
+            ("prefix", "/a,/b", "for each path"),
+            ("template", "/a/:id /a/{id}/* /a/<id>", "{name...}"),
+            ("regex", "/admin/* ^/admin/*$ /admin* /a/*/b /a/** /*.php", "`.*` for any text"),
+            ("regex", "/a/:id", "(?<id>"),
+            ("regex", "^/admin (?i)^/admin ^/admin(/|$) /v[0-9]+/", "whole path"),
+        ] {
+            for path in paths.split(' ') {
+                let found = errors(json!({"match": [{"path": {field: path}}]}));
+                assert!(found.len() == 1 && found[0].contains(advice), "{path}: {found:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn real_paths_with_the_same_characters_are_accepted() {
+        for (field, paths) in [
+            ("prefix", "/ /v1/a:b /$metadata /~user /items(1) /a[0] /c++ /@me /.well-known /a,b /c/+/1"),
+            ("template", "/{id}/a:b /a/{rest...} /{id}/$value"),
+            ("regex", r"/a/\* /a/[:]id ^/a/.* ^/a/$ /a/\d* /a/[^/]* /a/? /v[0-9]+/admin (?:/a/*)"),
+        ] {
+            for path in paths.split(' ') {
+                assert_eq!(errors(json!({"match": [{"path": {field: path}}]})), [""; 0], "{path}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_placeholder_in_a_new_path_is_refused() {
+        let rewrite = |path: &str| {
+            errors(json!({"match": [{"path": {"template": "/{id}"}}], "request": {"path": {"full": path}}}))
+        };
+        for path in ["/$1", "/${1}", "/a?b=$2", "/:id", "/a/*", "/$id"] {
+            assert_eq!(rewrite(path).len(), 1, "{path}");
+        }
+        for path in ["/$metadata?$top=1&q=*", "/logs-*/_search", "/{request.params.id}:cancel"] {
+            assert_eq!(rewrite(path), [""; 0], "{path}");
+        }
+        for prefix in ["/$1", "/a/*", "/{id}"] {
+            assert_eq!(errors(json!({"request": {"path": {"prefix": prefix}}})).len(), 1, "{prefix}");
+        }
+    }
+}
