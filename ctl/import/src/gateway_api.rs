@@ -70,7 +70,7 @@ pub fn gateway_api(file: &str, text: &str, options: &Options) -> Result<Imported
         let host = rule.patterns().map(host::rank).max();
         (host, rule.conditions.first().map(Condition::rank))
     };
-    rules.sort_by_key(|rule| std::cmp::Reverse(specificity(rule)));
+    rules.sort_by_cached_key(|rule| std::cmp::Reverse(specificity(rule)));
     let rules = order::settle(rules, &mut manifests.output);
     manifests.output.add_rules(rules, Source::GatewayApi);
     Ok(manifests.output.finish())

@@ -1,24 +1,25 @@
 //! Makes Phalanx choose the same route for each request as the old gateway.
 //!
 //! The old gateway tries its rules in a certain order. Phalanx prefers the most specific route: by its
-//! host, then by its path (exact, template, longest prefix, longest regular expression), then by the
-//! other conditions. Where both orders differ, the rules are changed:
+//! host, then by its path (exact, template, longest prefix or literal beginning of a regular
+//! expression), then by the other conditions. Where both orders differ, the rules are changed:
 //!
 //! - A prefix that must lose against a regular expression becomes one as well.
+//! - A regular expression that must lose gets a `^?` in front, and so has no literal beginning.
 //! - A rule that must win against a more specific one gets a copy that is more specific still.
 //! - If neither is possible, the losing route refuses the requests of the other rule.
 
 mod boundary;
+mod regexes;
 
 use std::collections::HashSet;
 
 use crate::{
     host,
     output::Output,
-    path::Path,
+    path::{Path, Rank},
     report::{Effect, Report},
     rule::{Condition, Rewrite, Rule},
-    text,
 };
 
 /// The maximum number of passes. Each pass can only make rules more specific, so few are enough.
@@ -52,7 +53,7 @@ pub(crate) fn settle(mut rules: Vec<Rule>, output: &mut Output) -> Vec<Rule> {
     }
     rules.retain(|rule| !rule.conditions.is_empty());
     rules.sort_by_key(|rule| rule.rank);
-    pad_regexes(&mut rules);
+    regexes::pad(&mut rules);
     merge(rules)
 }
 
@@ -150,14 +151,19 @@ impl Conflict {
             rules.push(copy);
             return;
         }
-        if winner.path.is_regex() {
-            match rules[self.loser].rewrite() {
-                Rewrite::Prefix(_) => {
-                    if prefix_to_regex(&mut rules[self.loser]).is_none() {
-                        self.refuse(rules, &winner, findings);
-                    }
-                }
-                _ => to_regex(&mut rules[self.loser].conditions, self.conditions.1),
+        if loser.path.is_regex() && loser.path.rank() > Rank::LOWEST_REGEX {
+            regexes::lower(&mut rules[self.loser], self.conditions.1);
+            return;
+        }
+        if winner.path.is_regex() || loser.path.is_regex() {
+            // Two regexes can be put into any order.
+            let converted = if winner.path.is_regex() {
+                regexes::convert(&mut rules[self.loser], self.conditions.1)
+            } else {
+                regexes::convert(&mut rules[self.winner], self.conditions.0)
+            };
+            if converted.is_none() {
+                self.refuse(rules, &winner, findings);
             }
             return;
         }
@@ -233,7 +239,7 @@ impl Conflict {
 /// so.
 fn is_preferred(one: &Condition, other: &Condition) -> bool {
     match (&one.path, &other.path) {
-        (one, other) if one.is_regex() && other.is_regex() => true,
+        (one, other) if one.is_regex() && other.is_regex() => one.rank() >= other.rank(),
         (Path::Template(_), Path::Template(_)) => true,
         _ => one.rank() > other.rank(),
     }
@@ -296,66 +302,4 @@ fn intersect_conditions(winner: &Condition, specific: &Condition) -> Option<Cond
         }
     }
     is_within.then_some(both)
-}
-
-/// Converts a rule with a prefix rewrite to a regex rewrite. Returns `None` unless its only
-/// condition is a prefix.
-fn prefix_to_regex(rule: &mut Rule) -> Option<()> {
-    let Rewrite::Prefix(new) = &rule.treatment.rewrite else { return None };
-    let [Condition { path, .. }] = &mut rule.conditions[..] else { return None };
-    let (old, rest, slash) = match (&*path, new.is_empty()) {
-        (Path::Inside(old), _) => (old, "/(.*)", "/"),
-        (Path::Below(old), true) => (old, "(?:/(.*))?", "/"),
-        (Path::Below(old), false) => (old, "(/.*)?", ""),
-        _ => return None,
-    };
-    *path = Path::Regex(regex::escape(old) + rest);
-    rule.treatment.rewrite =
-        Rewrite::Parts(format!("{}{slash}{}", model::template::escape(new), text::group("1")));
-    Some(())
-}
-
-/// Converts a path condition to a regex.
-fn to_regex(conditions: &mut Vec<Condition>, at: usize) {
-    let condition = conditions[at].clone();
-    if let Path::Below(path) = &condition.path {
-        let longer = |other: &Condition| {
-            other.path == Path::Longer(path.clone()) && other.equals_except_path(&condition)
-        };
-        if let Some(longer) = conditions.iter().position(longer) {
-            conditions[longer].path = Path::Regex(Path::Start(path.clone()).to_regex());
-            conditions.remove(at);
-            return;
-        }
-    }
-    conditions[at].path = Path::Regex(condition.path.to_regex());
-}
-
-/// Pads regexes where necessary to preserve their order, because Phalanx prefers the longest one.
-fn pad_regexes(rules: &mut [Rule]) {
-    for at in (0..rules.len()).rev() {
-        for index in 0..rules[at].conditions.len() {
-            let (rule, condition) = (&rules[at], &rules[at].conditions[index]);
-            if !condition.path.is_regex() {
-                continue;
-            }
-            let text = condition.path.to_regex();
-            let later = rules.iter().filter(|other| other.rank > rule.rank && !other.treats_alike(rule));
-            let shares_host =
-                |other: &&Rule| rule.patterns().any(|one| other.patterns().any(|other| one == other));
-            let lengths = later.filter(shares_host).flat_map(|other| &other.conditions).filter_map(|other| {
-                let is_lower = other.path.is_regex() && condition.may_overlap(other);
-                is_lower.then(|| other.path.to_regex().len() + 1)
-            });
-            let missing = lengths.max().unwrap_or(0).saturating_sub(text.len());
-            if missing > 0 {
-                // A leading `^` always matches, so it is harmless padding.
-                let note = "`^` at the beginning changes nothing: the longest expression wins.";
-                rules[at].conditions[index].path = Path::Regex("^".repeat(missing) + &text);
-                if !rules[at].notes.iter().any(|known| known == note) {
-                    rules[at].notes.push(note.to_owned());
-                }
-            }
-        }
-    }
 }

@@ -1,5 +1,6 @@
 //! Conditions for the path of a request.
 
+use model::route::regex_prefix;
 use serde_json::{Value, json};
 
 use crate::{pattern, text::literal};
@@ -75,7 +76,7 @@ impl Path {
         }
     }
 
-    /// True if this becomes a regex match, which Phalanx tries last.
+    /// True if this becomes a regex match.
     pub(crate) fn is_regex(&self) -> bool {
         matches!(self, Self::Regex(_) | Self::Longer(_))
     }
@@ -155,14 +156,35 @@ impl Path {
     }
 
     /// Returns the precedence of this condition in Phalanx routing. Higher ranks win.
-    pub(crate) fn rank(&self) -> (u8, usize) {
+    pub(crate) fn rank(&self) -> Rank {
         match self {
-            Self::Exact(_) => (4, 0),
-            Self::Template(_) => (3, 0),
-            Self::Below(path) | Self::Inside(path) | Self::Start(path) => (2, path.matches('/').count()),
-            Self::Longer(_) | Self::Regex(_) => (1, 0),
+            Self::Exact(_) => Rank::Exact,
+            Self::Template(_) => Rank::Template,
+            Self::Below(path) | Self::Inside(path) | Self::Start(path) => {
+                Rank::Prefix { len: path.len(), is_regex: false }
+            }
+            Self::Longer(_) | Self::Regex(_) => {
+                Rank::Prefix { len: regex_prefix(&self.to_regex()).len(), is_regex: true }
+            }
         }
     }
+}
+
+/// The precedence of a path condition, in ascending order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Rank {
+    /// A prefix, or a regex with a literal beginning, of this length in bytes.
+    Prefix {
+        len: usize,
+        is_regex: bool,
+    },
+    Template,
+    Exact,
+}
+
+impl Rank {
+    /// The rank of a regex without a literal beginning. Only the prefix `/` ranks lower.
+    pub(crate) const LOWEST_REGEX: Self = Self::Prefix { len: 0, is_regex: true };
 }
 
 /// True if path normalization leaves this path unchanged.

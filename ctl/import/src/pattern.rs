@@ -56,9 +56,14 @@ fn is_escaped(text: &str, at: usize) -> bool {
     text[..at].bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 1
 }
 
+/// Removes the leading `^` and `^?`, which only change the rank of a regex.
+fn without_padding(pattern: &str) -> &str {
+    pattern.trim_start_matches(['^', '?'])
+}
+
 /// Returns a literal prefix of all matching strings. It may be empty.
 pub(crate) fn literal_start(pattern: &str) -> String {
-    let Ok(hir) = regex_syntax::parse(pattern) else { return String::new() };
+    let Ok(hir) = regex_syntax::parse(without_padding(pattern)) else { return String::new() };
     let mut start = String::new();
     append_literals(&hir, &mut start);
     start
@@ -66,7 +71,7 @@ pub(crate) fn literal_start(pattern: &str) -> String {
 
 /// Like [`literal_start`], but without parsing, so it ends at the first special character.
 pub(crate) fn plain_start(pattern: &str) -> &str {
-    let text = pattern.trim_start_matches('^');
+    let text = without_padding(pattern);
     let end =
         text.find(|char: char| !char.is_ascii_alphanumeric() && !"/_-".contains(char)).unwrap_or(text.len());
     match text.as_bytes().get(end) {

@@ -161,6 +161,13 @@ impl Rule {
         });
     }
 
+    /// Adds a note for the comment above the route, unless the rule has it already.
+    pub(crate) fn add_note(&mut self, note: &str) {
+        if !self.notes.iter().any(|known| known == note) {
+            self.notes.push(note.to_owned());
+        }
+    }
+
     /// Returns the host patterns, or the wildcard if there are none.
     pub(crate) fn patterns(&self) -> impl Iterator<Item = &str> {
         self.hosts.iter().map(String::as_str).chain(self.hosts.is_empty().then_some(host::ANY))

@@ -93,6 +93,13 @@ fn two_locations_may_differ_only_in_a_final_slash() {
     check(&locations, &["/", "/a", "/a/"].map(String::from)).unwrap();
 }
 
+#[test]
+fn an_earlier_regex_wins_against_a_longer_literal_beginning() {
+    let locations = [("~", r"\.b$"), ("~", "^/a/b"), ("", "/a/b/a"), ("", "/b"), ("^~", "/bb/"), ("", "/")];
+    let paths = ["/a/b.b", "/a/b/a", "/a/b/a.b", "/b/a.b", "/b/a", "/bb/a.b", "/a"];
+    check(&locations.map(|(kind, text)| (kind, text.to_owned())), &paths.map(String::from)).unwrap();
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 100, ..ProptestConfig::default() })]
 

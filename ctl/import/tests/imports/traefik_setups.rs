@@ -155,3 +155,23 @@ fn an_env_file_may_have_a_bom_but_not_expand_without_limit() {
     let files = [("compose.yml", compose.as_str()), (".env", variables.as_str())];
     assert!(import::traefik(&files, &|_| None, &Options::default()).unwrap_err().message.contains("4 MiB"));
 }
+
+#[test]
+fn a_router_with_a_higher_priority_wins_against_a_more_specific_regex() {
+    let text = "http:
+  routers:
+    posts: {rule: 'Method(`POST`)', priority: 3, service: a}
+    puts: {rule: 'PathPrefix(`/a`) && Method(`PUT`)', priority: 2, service: b}
+    items: {rule: 'PathRegexp(`^/a/b/[0-9]+$`)', priority: 1, service: c}
+  services:
+    a: {loadBalancer: {servers: [{url: 'http://a'}]}}
+    b: {loadBalancer: {servers: [{url: 'http://b'}]}}
+    c: {loadBalancer: {servers: [{url: 'http://c'}]}}
+";
+    let imported = import::traefik(&[("a.yml", text)], &|_| None, &Options::default()).unwrap();
+    let plan = gateway::Plan::new(policies::standard()).install(&config(&imported.document, &[])).unwrap();
+    for (method, expected) in [("POST", "posts"), ("PUT", "puts"), ("GET", "items")] {
+        let found = crate::route(&plan, method, "http://a.example/a/b/7");
+        assert_eq!(found.as_deref(), Some(expected), "{}", imported.document);
+    }
+}

@@ -1,0 +1,94 @@
+//! Turns paths into regexes, and changes the rank of a regex without changing its matches.
+
+use crate::{
+    path::Path,
+    rule::{Condition, Rewrite, Rule},
+    text,
+};
+
+/// Converts the path of a condition to a regex. Returns `None` if the rule's rewrite needs a prefix.
+pub(super) fn convert(rule: &mut Rule, at: usize) -> Option<()> {
+    if matches!(rule.rewrite(), Rewrite::Prefix(_)) {
+        return prefix_to_regex(rule);
+    }
+    to_regex(&mut rule.conditions, at);
+    Some(())
+}
+
+/// Converts a rule with a prefix rewrite to a regex rewrite. Returns `None` unless its only
+/// condition is a prefix.
+fn prefix_to_regex(rule: &mut Rule) -> Option<()> {
+    let Rewrite::Prefix(new) = &rule.treatment.rewrite else { return None };
+    let [Condition { path, .. }] = &mut rule.conditions[..] else { return None };
+    let (old, rest, slash) = match (&*path, new.is_empty()) {
+        (Path::Inside(old), _) => (old, "/(.*)", "/"),
+        (Path::Below(old), true) => (old, "(?:/(.*))?", "/"),
+        (Path::Below(old), false) => (old, "(/.*)?", ""),
+        _ => return None,
+    };
+    *path = Path::Regex(regex::escape(old) + rest);
+    rule.treatment.rewrite =
+        Rewrite::Parts(format!("{}{slash}{}", model::template::escape(new), text::group("1")));
+    Some(())
+}
+
+/// Converts a path condition to a regex.
+fn to_regex(conditions: &mut Vec<Condition>, at: usize) {
+    let condition = conditions[at].clone();
+    if let Path::Below(path) = &condition.path {
+        let longer = |other: &Condition| {
+            other.path == Path::Longer(path.clone()) && other.equals_except_path(&condition)
+        };
+        if let Some(longer) = conditions.iter().position(longer) {
+            conditions[longer].path = Path::Regex(Path::Start(path.clone()).to_regex());
+            conditions.remove(at);
+            return;
+        }
+    }
+    conditions[at].path = Path::Regex(condition.path.to_regex());
+}
+
+/// Gives the regex of a condition the lowest rank that a regex can have.
+pub(super) fn lower(rule: &mut Rule, at: usize) {
+    let path = &mut rule.conditions[at].path;
+    *path = Path::Regex(format!("^?{}", path.to_regex()));
+    rule.add_note("`^?` only lowers the priority: the expression ranks like the prefix `/`.");
+}
+
+/// Pads regexes of the same rank to preserve their order, because Phalanx prefers the longest one.
+pub(super) fn pad(rules: &mut [Rule]) {
+    for at in (0..rules.len()).rev() {
+        for index in 0..rules[at].conditions.len() {
+            let condition = &rules[at].conditions[index];
+            if !condition.path.is_regex() {
+                continue;
+            }
+
+            let text = condition.path.to_regex();
+            let missing = length_to_win(rules, &rules[at], condition).saturating_sub(text.len());
+            let rule = &mut rules[at];
+            if missing > 0 {
+                // A leading `^` always matches, so it is harmless padding.
+                rule.conditions[index].path = Path::Regex("^".repeat(missing) + &text);
+                rule.add_note("`^` at the beginning changes nothing: the longest expression wins.");
+            }
+        }
+    }
+}
+
+/// Returns the length that the regex of a condition needs to win against those of later rules.
+fn length_to_win(rules: &[Rule], rule: &Rule, condition: &Condition) -> usize {
+    let rank = condition.path.rank();
+    let mut length = 0;
+    for later in rules.iter().filter(|other| other.rank > rule.rank && !other.treats_alike(rule)) {
+        if !rule.patterns().any(|one| later.patterns().any(|other| one == other)) {
+            continue;
+        }
+        for other in &later.conditions {
+            if other.path.is_regex() && condition.may_overlap(other) && other.path.rank() == rank {
+                length = length.max(other.path.to_regex().len() + 1);
+            }
+        }
+    }
+    length
+}
