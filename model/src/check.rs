@@ -162,6 +162,16 @@ pub fn check_applied(after: &Config, change: &Change, catalog: &dyn PolicyCatalo
     violations.list
 }
 
+/// Checks the syntax of a route, without the objects that it names. The paths of the violations
+/// begin with `route`. A route that can't be parsed has none.
+pub fn check_route_alone(object: &serde_json::Value) -> Vec<Violation> {
+    let Ok(spec) = serde_json::from_value(object.clone()) else { return Vec::new() };
+    let mut violations = Violations { list: Vec::new(), object: "route".to_owned() };
+    route::check(&spec, &mut violations);
+    variables::check(Kind::Route, object, &crate::policy::NoPolicyTypes, &mut violations);
+    violations.list
+}
+
 /// Checks the rules that concern only one object.
 fn check_object(config: &Config, kind: Kind, name: &Name, violations: &mut Violations) -> Option<()> {
     match kind {

@@ -10,6 +10,7 @@
 //! - If neither is possible, the losing route refuses the requests of the other rule.
 
 mod boundary;
+mod literals;
 mod regexes;
 
 use std::collections::HashSet;
@@ -35,6 +36,10 @@ pub(crate) fn settle(mut rules: Vec<Rule>, output: &mut Output) -> Vec<Rule> {
         }
     }
     boundary::resolve(&mut rules, output);
+    for rule in &mut rules {
+        literals::preserve(rule, output);
+    }
+
     let mut solved = HashSet::new();
     for _ in 0..PASSES_MAX {
         let mut has_changed = false;

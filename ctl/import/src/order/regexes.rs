@@ -1,5 +1,6 @@
 //! Turns paths into regexes, and changes the rank of a regex without changing its matches.
 
+use super::literals;
 use crate::{
     path::Path,
     rule::{Condition, Rewrite, Rule},
@@ -72,6 +73,8 @@ pub(super) fn pad(rules: &mut [Rule]) {
                 rule.conditions[index].path = Path::Regex("^".repeat(missing) + &text);
                 rule.add_note("`^` at the beginning changes nothing: the longest expression wins.");
             }
+            // This can make the regex longer, so it must happen before earlier rules are padded.
+            literals::preserve_regex(&mut rule.conditions[index].path);
         }
     }
 }

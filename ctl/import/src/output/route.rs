@@ -1,6 +1,6 @@
 //! Turns rules into routes.
 
-use model::Kind;
+use model::{Kind, check::check_route_alone};
 use serde_json::{Map, Value, json};
 
 use super::{Output, Source, forwarding::PathMode};
@@ -65,10 +65,6 @@ impl Output {
     }
 
     fn add_rule(&mut self, mut rule: Rule, mode: PathMode, source: Source) {
-        if !rule.is_synthetic {
-            self.routes += 1;
-            self.closed += usize::from(!rule.problems.is_empty());
-        }
         // Findings must have the name that the route gets in the document.
         let name = self.unique_name(Kind::Route, &rule.name);
         for origin in rule.parents.iter().cloned().chain([rule.origin()]) {
@@ -77,6 +73,12 @@ impl Output {
         rule.name = name;
         resolve_https_redirect(&mut rule);
         self.drop_reserved_headers(&mut rule);
+        close_if_refused(&mut rule, mode == PathMode::Raw);
+        if !rule.is_synthetic {
+            self.routes += 1;
+            self.closed += usize::from(!rule.problems.is_empty());
+        }
+
         if !rule.refused.is_empty() && rule.problems.is_empty() {
             let deny: Vec<Value> = rule.refused.iter().map(|when| json!({"when": when})).collect();
             let policy = json!({"type": "authorize", "deny": deny});
@@ -155,6 +157,21 @@ impl Output {
             let text = yaml::to_string(&action).unwrap_or_default();
             comments.extend(text.lines().map(|line| format!("  {line}")));
         }
+    }
+}
+
+/// Closes a rule whose action Phalanx would refuse, such as a new path with a literal `$1`.
+fn close_if_refused(rule: &mut Rule, is_raw: bool) {
+    if !rule.problems.is_empty() {
+        return;
+    }
+
+    let mut route = Value::Object(forwarding_fields(rule));
+    route["hosts"] = json!(rule.hosts);
+    route["match"] = rule.conditions.iter().map(Condition::to_json).collect();
+    route["raw_path"] = json!(is_raw);
+    for violation in check_route_alone(&route) {
+        rule.close_itself(violation.to_string());
     }
 }
 

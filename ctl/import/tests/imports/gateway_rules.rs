@@ -60,6 +60,7 @@ fn a_part_without_an_equivalent_closes_the_rule() {
     for part in [
         "filters: [{type: ExtensionRef, extensionRef: {kind: Login, name: l}}]",
         "filters: [{type: ExternalAuth}]",
+        "filters: [{type: URLRewrite, urlRewrite: {path: {replaceFullPath: /$1}}}]",
         "filters: [{type: RequestMirror, requestMirror: {backendRef: {kind: Bucket, name: b}}}]",
         "matches: [{path: {type: Glob, value: /a}}]",
         "matches: [{path: {type: RegularExpression, value: '/(?!a)'}}]",

@@ -100,6 +100,13 @@ fn an_earlier_regex_wins_against_a_longer_literal_beginning() {
     check(&locations.map(|(kind, text)| (kind, text.to_owned())), &paths.map(String::from)).unwrap();
 }
 
+#[test]
+fn a_location_that_looks_like_a_pattern_keeps_its_meaning() {
+    let locations = [("", "/a/*"), ("=", "/b/:id"), ("~", "^/c/*$"), ("~", "^/d/$"), ("", "/")];
+    let paths = ["/a/*", "/a/*/b", "/a/b", "/b/:id", "/b/7", "/c", "/c/7", "/d/", "/d/7"];
+    check(&locations.map(|(kind, text)| (kind, text.to_owned())), &paths.map(String::from)).unwrap();
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 100, ..ProptestConfig::default() })]
 

@@ -1,0 +1,58 @@
+//! Respells conditions that Phalanx would refuse as the wildcards of another router, such as
+//! `location /a/*`. The old gateway has compared them literally too.
+
+use model::check::foreign_syntax;
+
+use super::regexes;
+use crate::{Effect, output::Output, path::Path, rule::Rule};
+
+/// Turns paths that look like patterns into regexes, and removes methods such as `ANY`.
+pub(super) fn preserve(rule: &mut Rule, output: &mut Output) {
+    while let Some(at) = rule.conditions.iter().position(|condition| looks_like_pattern(&condition.path)) {
+        let text = "a path seems to have a wildcard or a placeholder, but is compared literally. If you \
+                    meant a pattern, use `prefix` or `template`";
+        output.report(Effect::Step, &rule.position, text, rule);
+        if regexes::convert(rule, at).is_none() {
+            // A closed rule has no rewrite, so the next conversion succeeds.
+            rule.close_itself("the prefix of such a path can't be replaced. Use `request.path.full`");
+        }
+    }
+
+    rule.conditions.retain_mut(|condition| {
+        let is_for_all_methods = condition.methods.is_empty();
+        condition.methods.retain(|method| !foreign_syntax::is_method_wildcard(method));
+        is_for_all_methods || !condition.methods.is_empty()
+    });
+    if rule.conditions.is_empty() && !rule.is_synthetic {
+        output.skip(&rule.position, &rule.name, "no request has the method `ANY` or `ALL`");
+    }
+}
+
+fn looks_like_pattern(path: &Path) -> bool {
+    match path {
+        Path::Exact(text) | Path::Start(text) | Path::Below(text) | Path::Inside(text) => {
+            foreign_syntax::check_literal(text).is_err()
+        }
+        Path::Template(text) => foreign_syntax::check_template(text).is_err(),
+        Path::Longer(_) | Path::Regex(_) => false,
+    }
+}
+
+/// Respells a regex that Phalanx would take for a glob, or for the beginning of a path.
+pub(super) fn preserve_regex(path: &mut Path) {
+    let mut regex = path.to_regex();
+
+    let text = regex.trim_start_matches("(?i)");
+    let looks_like_prefix =
+        text.starts_with('^') || text.ends_with('/') || !text.contains(['[', '(', '*', '+']);
+    if looks_like_prefix && !text.ends_with('$') && !text.trim_end_matches([')', '?']).ends_with(".*") {
+        regex.push('$');
+    }
+    if foreign_syntax::check_regex(&regex).is_err() {
+        regex = format!("(?:{regex})");
+    }
+
+    if regex != path.to_regex() {
+        *path = Path::Regex(regex);
+    }
+}
