@@ -86,6 +86,12 @@ impl Edit {
         config: &Config,
         change: &Change,
     ) -> Result<Config, Vec<Violation>> {
+        // This restores the objects that were served before, even if the checks have become
+        // stricter since they were stored. No edit in the meantime can have made the revert invalid.
+        if self.reverts_unconfirmed.is_some() {
+            return Ok(config.with_ops(&change.ops));
+        }
+
         match self.guard.as_ref().and_then(|guard| guard.first_node) {
             Some(_) => admission.recheck(config, change),
             None => admission.check(config, change),
@@ -102,4 +108,24 @@ pub struct Expect {
     pub name: Name,
     /// The revision that last changed the object, or `None` if the object must not exist.
     pub changed: Option<Revision>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct RefuseAll;
+
+    impl Admission for RefuseAll {
+        fn check(&self, _: &Config, _: &Change) -> Result<Config, Vec<Violation>> {
+            Err(Vec::new())
+        }
+    }
+
+    #[test]
+    fn stricter_checks_do_not_block_the_revert_of_an_open_change() {
+        let passes = |edit: Edit| edit.check(&RefuseAll, &Config::default(), &Change::default()).is_ok();
+        assert!(passes(Edit { reverts_unconfirmed: Some(Revision(2)), ..Edit::default() }));
+        assert!(!passes(Edit::default()));
+    }
 }
