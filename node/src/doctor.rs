@@ -27,6 +27,7 @@ mod revisions;
 mod routes;
 mod settings;
 mod sinks;
+mod stored;
 mod targets;
 
 use std::{
@@ -100,7 +101,7 @@ const CHECKS: [fn(&CheckContext<'_>) -> Vec<FoundProblem>; 24] = [
     members::check_crash,
     config::check,
     config::check_served_files,
-    config::check_removed_features,
+    stored::check,
     floating_ips::check,
     floating_ips::check_standbys,
     names::check,
@@ -163,6 +164,7 @@ pub(crate) struct Doctor {
     expiries: Mutex<Expiries>,
     lag: Mutex<Lag>,
     syncs: Mutex<SyncWindow>,
+    stored: stored::StoredObjects,
     /// When the node started after an unclean end, in milliseconds since the Unix epoch.
     pub(crate) recovered_ms: OnceLock<u64>,
     pub(crate) webhooks: FailingWebhooks,
@@ -200,6 +202,7 @@ impl Doctor {
             expiries: Mutex::default(),
             lag: Mutex::default(),
             syncs: Mutex::default(),
+            stored: stored::StoredObjects::default(),
             recovered_ms: OnceLock::new(),
             webhooks: FailingWebhooks::default(),
             waiting_canaries: Mutex::default(),
@@ -222,7 +225,8 @@ impl Doctor {
     /// Runs all checks.
     async fn examine(&self, node: &Node, member: &Member) -> CheckReport {
         let measuring = read_disk(member, disk::measure_space(node.settings.data.clone()));
-        let (followers, space) = tokio::join!(member.consensus.followers(FOLLOWERS_TIMEOUT), measuring);
+        let (followers, space, ()) =
+            tokio::join!(member.consensus.followers(FOLLOWERS_TIMEOUT), measuring, self.stored.refresh(node));
         let (space, now_ms) = (space.flatten(), clock::unix_ms());
         let visit = CheckContext { doctor: self, node, member, followers, space, now_ms };
         let found = CHECKS.iter().flat_map(|check| check(&visit)).collect();

@@ -95,6 +95,17 @@ pub(crate) fn violations(catalog: &Catalog, config: &Config, change: &Change) ->
     checked.err().unwrap_or_default()
 }
 
+/// Returns the violations that stored objects would have if they were new. `change` puts these
+/// objects of `config` unchanged.
+pub(crate) fn stored_violations(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violation> {
+    let mut before = config.clone();
+    for op in &change.ops {
+        let (kind, name) = op.target();
+        before.remove(kind, name);
+    }
+    panics::with_stack("check", panics::STACK_BYTES, || find_violations(catalog, &before, config, change))
+}
+
 /// Checks a change only by the rules of the model. It compiles nothing.
 pub(crate) fn check_model(catalog: &Catalog, config: &Config, change: &Change) -> CheckResult {
     check_with(config, change, |after| model::check::check_applied(after, change, catalog))

@@ -1,14 +1,13 @@
-//! Checks whether the data plane uses the newest config, and whether it supports all parts of it.
+//! Checks whether the data plane uses the newest config.
 
 use std::time::{Duration, Instant};
 
 use model::{
-    Kind, Revision,
+    Revision,
     api::{FoundProblem, ProblemKind},
-    removed,
 };
 
-use super::{CheckContext, Doctor, NAMED_MAX};
+use super::{CheckContext, Doctor};
 use crate::{
     cluster::member::Member,
     node::{Node, served::Served},
@@ -76,20 +75,6 @@ pub(super) fn check_served_files(visit: &CheckContext<'_>) -> Vec<FoundProblem> 
     let what = format!("the last save of {name} is not applied: {first}");
     let next = "fix this and the other errors that `gwnode serve` has printed";
     vec![FoundProblem::new(ProblemKind::FileBroken, name, what, "are served with the last good config", next)]
-}
-
-/// Finds the stored objects that use a feature which a release has removed.
-pub(super) fn check_removed_features(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
-    let config = visit.member.consensus.config().borrow().clone();
-    let policies = config.policies.iter().map(|(name, entry)| (Kind::Policy, name, &entry.doc));
-    let upstreams = config.upstreams.iter().map(|(name, entry)| (Kind::Upstream, name, &entry.doc));
-    let found =
-        policies.chain(upstreams).filter_map(|(kind, name, doc)| removed::find_stored(kind, name, doc));
-    let problems = found.take(NAMED_MAX).map(|(violation, clients)| {
-        let what = format!("{} uses a feature that was removed", violation.path);
-        FoundProblem::new(ProblemKind::ConfigStuck, violation.path, what, clients, violation.message)
-    });
-    problems.collect()
 }
 
 /// Returns where the installation of the newest config has panicked, if it has.

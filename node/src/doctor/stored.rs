@@ -1,0 +1,185 @@
+//! Finds stored objects that this release would refuse: they use a removed feature, or fail a check
+//! that an older release did not have (docs/adr/0124).
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use gateway::{Catalog, Gateway};
+use model::{
+    Change, Config, Kind, Name, Op, Revision, Violation,
+    api::{FoundProblem, ProblemKind},
+    check::VIOLATIONS_MAX,
+    credential, removed,
+};
+use parking_lot::Mutex;
+
+use super::CheckContext;
+use crate::{cluster::admission, node::Node};
+
+/// The kinds with rules that a release may tighten. The others are numerous or large.
+const KINDS: [Kind; 11] = [
+    Kind::Registry,
+    Kind::Certificate,
+    Kind::Upstream,
+    Kind::Policy,
+    Kind::Group,
+    Kind::Route,
+    Kind::TcpRoute,
+    Kind::Requirement,
+    Kind::Sink,
+    Kind::FloatingIp,
+    Kind::Sso,
+];
+/// The maximum number of problems. Further ones appear when these are solved.
+const PROBLEMS_MAX: usize = 20;
+/// How long a report waits for the check. A slower check continues, for a later report.
+const WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// Checks the installed config in the background.
+#[derive(Default)]
+pub(super) struct StoredObjects {
+    /// Locked while a check runs.
+    progress: Arc<tokio::sync::Mutex<Progress>>,
+    /// The result of the last check.
+    problems: Arc<Mutex<Vec<FoundProblem>>>,
+}
+
+/// Remembers the last check, so that each version of a valid object is checked only once.
+#[derive(Default)]
+struct Progress {
+    revision: Revision,
+    /// The objects to check again, because the change of another object may repair them.
+    refused: BTreeSet<(Kind, Name)>,
+}
+
+pub(super) fn check(visit: &CheckContext<'_>) -> Vec<FoundProblem> {
+    visit.doctor.stored.problems.lock().clone()
+}
+
+impl StoredObjects {
+    /// Updates the problems if the config has changed.
+    pub(super) async fn refresh(&self, node: &Node) {
+        let _ = tokio::time::timeout(WAIT_MAX, self.check_installed(node)).await;
+    }
+
+    async fn check_installed(&self, node: &Node) {
+        let mut progress = self.progress.clone().lock_owned().await;
+        let Ok(plan) = node.with_gateway(Gateway::plan) else { return };
+        // The objects of a change that is held back appear later, without a new revision.
+        if plan.config().revision == progress.revision || plan.config().held_back.is_some() {
+            return;
+        }
+
+        let catalog = node.catalog.clone();
+        let problems = self.problems.clone();
+        let checking = panics::spawn_blocking(move || {
+            match panics::catch(|| progress.advance(&catalog, plan.config())) {
+                Ok(found) => *problems.lock() = found,
+                Err(panic) => panic.report(panics::Operation::Check),
+            }
+        });
+        let _ = checking.await;
+    }
+}
+
+impl Progress {
+    /// True if an object has changed since the last check, or has failed it.
+    fn is_due(&self, kind: Kind, name: &Name, changed: Revision) -> bool {
+        changed > self.revision || self.refused.contains(&(kind, name.clone()))
+    }
+
+    /// Checks the objects that have changed or were refused. Returns all problems of `config`.
+    fn advance(&mut self, catalog: &Catalog, config: &Config) -> Vec<FoundProblem> {
+        let last = std::mem::replace(self, Self { revision: config.revision, ..Self::default() });
+        // Certificates are checked together. Alone, one would seem to take hosts from the others.
+        let checks_certificates = config
+            .certificates
+            .iter()
+            .any(|(name, entry)| last.is_due(Kind::Certificate, name, entry.changed));
+
+        let mut problems = Vec::new();
+        let mut change = Change::default();
+        for kind in KINDS {
+            // A controller reports on its own objects.
+            for name in config.names(kind).into_iter().filter(|name| !name.belongs_to_controller()) {
+                let Some(stored) = config.get(kind, &name) else { continue };
+                let is_due = match kind {
+                    Kind::Certificate => checks_certificates,
+                    _ => last.is_due(kind, &name, stored.changed),
+                };
+                if !is_due {
+                    continue;
+                }
+                if let Some((violation, clients)) = removed::find_stored(kind, &name, &stored.doc) {
+                    problems.push(problem(&violation, "uses a feature that was removed", clients));
+                    self.refused.insert((kind, name));
+                } else {
+                    change.ops.push(Op::Put { kind, name, doc: stored.doc });
+                }
+            }
+        }
+
+        let violations = admission::stored_violations(catalog, config, &change);
+        let is_incomplete = violations.len() >= VIOLATIONS_MAX;
+        for (kind, name) in change.ops.iter().map(Op::target) {
+            let path = format!("{}.{name}", kind.plural());
+            if is_incomplete || violations.iter().any(|violation| violation.path.starts_with(&path)) {
+                self.refused.insert((kind, name.clone()));
+            }
+        }
+
+        for violation in &violations {
+            let clients = "are served as before, which may differ from what the config seems to say";
+            problems.push(problem(violation, "is stored, but would now be refused", clients));
+        }
+        problems.truncate(PROBLEMS_MAX);
+        problems
+    }
+}
+
+fn problem(violation: &Violation, fault: &str, clients: &str) -> FoundProblem {
+    let what = format!("{} {fault}", violation.path);
+    // Viewers and webhooks get the problems too.
+    let next = credential::hide_in_urls(&violation.message);
+    FoundProblem::new(ProblemKind::ConfigStuck, &violation.path, what, clients, next)
+}
+
+#[cfg(test)]
+mod tests {
+    use gateway::Plan;
+    use model::document::Document;
+
+    use super::*;
+
+    /// Returns the change that applies a document with two routes, which have these prefixes.
+    fn change(config: &Config, admin: &str, shop: &str) -> Change {
+        let text = format!(
+            "version: 1
+routes:
+  admin: {{match: [{{path: {{prefix: '{admin}'}}}}], respond: {{status: 403}}}}
+  shop: {{match: [{{path: {{prefix: '{shop}'}}}}], respond: {{status: 200}}}}"
+        );
+        Document::read(&text).unwrap().change(config, true)
+    }
+
+    #[test]
+    fn a_refused_stored_route_is_served_blocks_no_other_change_and_is_named_until_its_repair() {
+        let catalog = policies::standard();
+        let mut progress = Progress::default();
+        let mut subjects = |config: &Config| -> Vec<String> {
+            progress.advance(&catalog, config).into_iter().map(|problem| problem.subject).collect()
+        };
+
+        let mut config = Config::default();
+        config.apply(&change(&config, "/admin/*", "/shop"));
+        assert!(Plan::new(catalog.clone()).install(&config).is_ok());
+        assert_eq!(subjects(&config), ["routes.admin.match[0].path.prefix"]);
+
+        let other = change(&config, "/admin/*", "/store");
+        assert_eq!(admission::violations(&catalog, &config, &other), []);
+        config.apply(&other);
+        assert_eq!(subjects(&config), ["routes.admin.match[0].path.prefix"]);
+
+        config.apply(&change(&config, "/admin", "/store"));
+        assert_eq!(subjects(&config), [""; 0]);
+    }
+}
