@@ -14,7 +14,7 @@ use crate::{
     key::{ObjectKey, ResourceKind},
     listener::Listener,
     objects::{Body, Object, Version},
-    spec::GatewaySpec,
+    spec::{GatewaySpec, has_entries},
     status::{Fault, Status, condition},
 };
 
@@ -70,6 +70,8 @@ pub(crate) struct Gateway {
     version: Version,
     /// Why the whole Gateway is not accepted.
     refusal: Option<Fault>,
+    /// Names the fields without effect that weaken no protection. Empty if there are none.
+    warning: String,
     /// Indexes into [`Gateways::listeners`].
     pub(crate) listeners: Range<usize>,
 }
@@ -100,8 +102,12 @@ impl Gateways {
                 }
                 all.listeners.push(listener);
             }
-            let gateway =
-                Gateway { version: object.version.clone(), refusal, listeners: start..all.listeners.len() };
+            let gateway = Gateway {
+                version: object.version.clone(),
+                refusal,
+                warning: ignored_fields(spec),
+                listeners: start..all.listeners.len(),
+            };
             all.by_key.insert(key.clone(), gateway);
         }
         all.settle_conflicts();
@@ -120,6 +126,24 @@ impl Gateways {
                 format!("all Gateways share the addresses of the nodes, and {address} is not among them");
             return Some(Fault::new("UnsupportedAddress", message));
         }
+
+        // Such annotations and labels select an internal load balancer, or restrict its clients.
+        let field = if has_entries(&spec.infrastructure["annotations"]) {
+            Some("infrastructure.annotations")
+        } else if has_entries(&spec.infrastructure["labels"]) {
+            Some("infrastructure.labels")
+        } else {
+            spec.internal_annotation.as_deref()
+        };
+        if let Some(field) = field {
+            let message = format!(
+                "{field} can't be applied, because all Gateways share one load balancer: remove it. For an \
+                 internal load balancer, install a second Helm release with its own gatewayApi.className \
+                 and gatewayApi.controller"
+            );
+            return Some(Fault::new("Invalid", message));
+        }
+
         parameters_fault(&spec.infrastructure["parametersRef"])
     }
 
@@ -149,6 +173,7 @@ impl Gateways {
                 let is_accepted = listeners.iter().any(|listener| listener.refusal.is_none());
                 Fault::new("ListenersNotValid", &message).condition("Accepted", is_accepted)
             }
+            None => Fault::new("Accepted", &gateway.warning).condition("Accepted", true),
             refusal => condition("Accepted", refusal.as_ref()),
         };
         let outage = (outages.len() == listeners.len()).then(|| Fault::new("Invalid", message));
@@ -162,6 +187,18 @@ impl Gateways {
         let status = json!({"addresses": Value::from_iter(addresses), "conditions": conditions, "listeners": listeners});
         Status::new(&gateway.version, status)
     }
+}
+
+/// Returns the warning about the fields of a Gateway that the controller ignores.
+fn ignored_fields(spec: &GatewaySpec) -> String {
+    let mut warnings = Vec::new();
+    if has_entries(&spec.tls["backend"]) {
+        warnings.push("tls.backend is not supported, so backends get no client certificate");
+    }
+    if spec.allowed_listeners["namespaces"]["from"].as_str().is_some_and(|from| from != "None") {
+        warnings.push("allowedListeners is not supported, so no ListenerSet is served");
+    }
+    warnings.join("; ")
 }
 
 fn parameters_fault(reference: &Value) -> Option<Fault> {

@@ -8,7 +8,7 @@ use crate::{
     hostname,
     key::{GATEWAY_GROUP, ObjectKey, ResourceKind},
     objects::Body,
-    spec::{GatewaySpec, ListenerSpec, Reference, Selector},
+    spec::{GatewaySpec, ListenerSpec, Reference, Selector, has_entries},
     status::{Fault, condition},
 };
 
@@ -57,12 +57,15 @@ impl Listener {
         let unsupported = (spec.protocol == "HTTPS" && validates_clients).then(|| {
             Fault::new("UnsupportedValue", "the validation of client certificates is not supported")
         });
+        // Options can restrict the versions and ciphers of TLS.
+        let options_fault = has_entries(&spec.tls.options)
+            .then(|| Fault::new("UnsupportedValue", "tls.options is not supported: remove it"));
         Self {
             gateway: key.clone(),
             spec: spec.clone(),
             kinds: kinds.copied().collect(),
             owns: served_by.as_ref().ok().copied(),
-            refusal: served_by.err().or(unsupported),
+            refusal: served_by.err().or(unsupported).or(options_fault),
             kinds_fault,
             certificate_fault: None,
         }

@@ -101,7 +101,10 @@ impl Object {
         let mut error = None;
         let body = match kind {
             ResourceKind::GatewayClass => Body::Class(read_spec(spec, "controllerName", &mut error)),
-            ResourceKind::Gateway => Body::Gateway(read_spec(spec, "gatewayClassName", &mut error)),
+            ResourceKind::Gateway => Body::Gateway(GatewaySpec {
+                internal_annotation: find_internal_annotation(metadata),
+                ..read_spec(spec, "gatewayClassName", &mut error)
+            }),
             ResourceKind::HttpRoute | ResourceKind::GrpcRoute | ResourceKind::TlsRoute => {
                 Body::Route(read_spec(spec, "parentRefs", &mut error))
             }
@@ -129,6 +132,20 @@ impl Object {
         let version = Version { uid, generation: metadata["generation"].as_u64().unwrap_or(1) };
         Some(Self { version, created_s, error, body })
     }
+}
+
+/// Returns the key of an annotation with which cloud providers make a load balancer internal. Some
+/// controllers copy the annotations of a Gateway to its Service.
+fn find_internal_annotation(metadata: &Value) -> Option<String> {
+    for (key, value) in metadata["annotations"].as_object()? {
+        let value = value.as_str().unwrap_or_default().to_ascii_lowercase();
+        let is_internal = matches!(value.as_str(), "internal" | "private" | "intranet")
+            || (key.contains("internal") && value != "false");
+        if key.contains("balancer") && is_internal {
+            return Some(key.clone());
+        }
+    }
+    None
 }
 
 /// Parses a `spec`. If that fails, it sets `error`, and parses only the field `essential`.

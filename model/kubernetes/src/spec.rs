@@ -57,6 +57,10 @@ pub(crate) struct GatewaySpec {
     pub(crate) addresses: Vec<Value>,
     pub(crate) infrastructure: Value,
     pub(crate) tls: Value,
+    pub(crate) allowed_listeners: Value,
+    /// The key of an annotation in the metadata that asks for an internal load balancer.
+    #[serde(skip)]
+    pub(crate) internal_annotation: Option<String>,
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Deserialize)]
@@ -77,6 +81,7 @@ pub(crate) struct ListenerTls {
     pub(crate) mode: Option<String>,
     pub(crate) certificate_refs: Vec<Reference>,
     pub(crate) frontend_validation: Value,
+    pub(crate) options: Value,
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Deserialize)]
@@ -129,6 +134,7 @@ pub(crate) struct GrantSpec {
 pub(crate) struct TlsPolicySpec {
     pub(crate) target_refs: Vec<Reference>,
     pub(crate) validation: TlsValidation,
+    pub(crate) options: Value,
 }
 
 #[derive(Default, PartialEq, Eq, Deserialize)]
@@ -159,4 +165,9 @@ pub(crate) struct ServicePort {
     pub(crate) port: u16,
     pub(crate) protocol: Option<String>,
     pub(crate) app_protocol: String,
+}
+
+/// True for a map that is not empty.
+pub(crate) fn has_entries(map: &Value) -> bool {
+    map.as_object().is_some_and(|entries| !entries.is_empty())
 }

@@ -7,7 +7,7 @@ use crate::{
     context::Context,
     key::{ObjectKey, ResourceKind},
     objects::{Body, Object, Version},
-    spec::{Reference, TlsPolicySpec},
+    spec::{Reference, TlsPolicySpec, has_entries},
     status::{Fault, condition},
 };
 
@@ -34,6 +34,9 @@ pub(crate) fn for_service<'c>(
 /// Returns the checked `tls` of an upstream, or why the policy is invalid.
 pub(crate) fn settings(context: &mut Context<'_>, key: &ObjectKey) -> Result<Value, Fault> {
     let validation = match context.get(key) {
+        Some(Object { body: Body::TlsPolicy(spec), .. }) if has_entries(&spec.options) => {
+            return Err(Fault::new("Invalid", "options is not supported: remove it"));
+        }
         Some(Object { error: None, body: Body::TlsPolicy(spec), .. }) => &spec.validation,
         _ => return Err(Fault::new("Invalid", "the spec is unreadable")),
     };

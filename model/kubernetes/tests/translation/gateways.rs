@@ -9,6 +9,7 @@ use crate::cluster::{Cluster, condition, gateway, http, https, object, orders, r
 fn an_invalid_listener_has_the_reason_of_the_gateway_api() {
     for (field, value, kind, expected) in [
         ("port", json!(8443), "Accepted", "False PortUnavailable"),
+        ("tls", json!({"options": {"a.example/min-version": "1.3"}}), "Accepted", "False UnsupportedValue"),
         ("protocol", json!("UDP"), "Accepted", "False UnsupportedProtocol"),
         ("protocol", json!("TLS"), "Accepted", "False UnsupportedValue"),
         (
@@ -74,4 +75,37 @@ fn the_oldest_gateway_owns_a_host_also_without_its_certificate() {
         cluster.generated(Kind::Route, "shop.a.http-0")["kubernetes"]["listeners"],
         json!([{"listener": "proxy-tls", "hostname": "a.example"}, {"listener": "proxy-tls", "attached": true}])
     );
+}
+
+#[test]
+fn an_internal_gateway_is_not_served_and_takes_no_host_from_a_recreated_one() {
+    let scheme = json!({"service.beta.kubernetes.io/aws-load-balancer-scheme": "internal"});
+    for (part, field, value) in [
+        ("spec", "infrastructure", json!({"annotations": scheme})),
+        ("spec", "infrastructure", json!({"labels": {"pool": "office"}})),
+        ("metadata", "annotations", scheme.clone()),
+    ] {
+        let mut internal = gateway("shop/internal", json!([http("")]));
+        internal["metadata"]["creationTimestamp"] = json!("2025-01-01T00:00:00Z");
+        internal[part][field] = value;
+        let private = object("HTTPRoute", "shop/private", json!({"parentRefs": [{"name": "internal"}]}));
+
+        let mut cluster = Cluster::new();
+        cluster.apply(&[internal.clone(), private, route("shop/public", json!([{}]))]);
+        assert_eq!(condition(&cluster.status(&internal), "Accepted"), "False Invalid");
+        assert!(cluster.generated(Kind::Route, "shop.private.http-0").is_null());
+        assert!(cluster.generated(Kind::Route, "shop.public.http-0").is_object());
+    }
+}
+
+#[test]
+fn the_status_of_a_gateway_names_its_ignored_fields() {
+    let mut main = gateway("shop/main", json!([http("")]));
+    main["spec"]["tls"] = json!({"backend": {"clientCertificateRef": {"name": "a"}}});
+    let mut cluster = Cluster::new();
+    cluster.apply(std::slice::from_ref(&main));
+
+    let status = cluster.status(&main);
+    assert_eq!(condition(&status, "Accepted"), "True Accepted");
+    assert!(status.to_string().contains("tls.backend is not supported"), "{status}");
 }
