@@ -51,7 +51,7 @@ fn filters_get_numbers_and_booleans() {
 #[test]
 fn a_grpc_route_matches_methods_and_uses_http2() {
     let imported = import_rule("GRPCRoute", "matches: [{method: {method: Get}}], backendRefs: [{name: s}]");
-    assert_eq!(imported.value["routes"]["a"]["match"], json!([{"path": {"template": "/{service}/Get"}}]));
+    assert_eq!(imported.value["routes"]["a"]["match"][0]["path"], json!({"template": "/{service}/Get"}));
     assert_eq!(imported.value["upstreams"]["s"]["protocol"], "http2");
 }
 

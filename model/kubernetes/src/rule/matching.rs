@@ -5,6 +5,9 @@ use serde_json::{Value, json};
 
 use crate::key::ResourceKind;
 
+/// Fits the content types of gRPC and gRPC-Web.
+const GRPC_CONTENT_TYPE: &str = "(?i)application/grpc.*";
+
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Match {
@@ -62,6 +65,14 @@ fn translate(kind: ResourceKind, entry: &Value) -> Result<Value, String> {
         }
         _ => return Err("the method of a match does not fit the kind of the route".to_owned()),
     }
+
+    // Without the name of a service, the path would also fit the requests of an HTTPRoute.
+    let names_service = matches!(matching.method, Some(Method::Grpc { service: Some(_), .. }))
+        && result["path"]["regex"].is_null();
+    if kind == ResourceKind::GrpcRoute && !names_service {
+        result["headers"]["content-type"] = json!({"regex": GRPC_CONTENT_TYPE});
+    }
+
     for (field, values) in [("headers", &matching.headers), ("query", &matching.query_params)] {
         // Of entries with the same name, the first counts.
         for entry in values.iter().rev() {

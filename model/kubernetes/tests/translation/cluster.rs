@@ -51,13 +51,18 @@ impl Phalanx {
 
     /// Checks all generated objects as one change.
     pub(crate) fn check_all(&self, translation: &Translation) -> Result<(), Vec<Violation>> {
-        let ops = translation.objects.iter().map(|((kind, name), generated)| Op::Put {
-            kind: *kind,
-            name: name.clone(),
-            doc: generated.doc.clone(),
-        });
-        self.check(&ops.collect::<Vec<_>>())
+        self.check(&ops(translation))
     }
+}
+
+/// Returns the operations that put all generated objects.
+fn ops(translation: &Translation) -> Vec<Op> {
+    let ops = translation.objects.iter().map(|((kind, name), generated)| Op::Put {
+        kind: *kind,
+        name: name.clone(),
+        doc: generated.doc.clone(),
+    });
+    ops.collect()
 }
 
 impl Checker for Phalanx {
@@ -107,6 +112,19 @@ impl Cluster {
         let generated =
             self.translation.objects.get(&(kind, Name::new(&format!("k8s.prod.{name}")).unwrap()));
         generated.map_or(Value::Null, |generated| serde_json::from_slice(&generated.doc).unwrap())
+    }
+
+    /// Returns the name of the route that takes a request with this content type.
+    pub(crate) fn route_for(&self, content_type: &str) -> String {
+        let config = self.phalanx.config.with_ops(&ops(&self.translation));
+        let plan = gateway::Plan::new(policies::standard()).install(&config).unwrap();
+        let request = model::api::ExplainRequest {
+            method: "POST".to_owned(),
+            url: "http://a.example/a/b".to_owned(),
+            headers: [("content-type".to_owned(), content_type.to_owned())].into(),
+            ..Default::default()
+        };
+        plan.explain(&request).route.unwrap().to_string()
     }
 
     pub(crate) fn status(&self, object: &Value) -> Value {

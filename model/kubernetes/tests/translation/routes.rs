@@ -212,3 +212,18 @@ fn only_changed_routes_are_checked() {
     assert_eq!(cluster.phalanx.checks.get(), 1);
     assert!(Arc::ptr_eq(&status, &cluster.translation.statuses[&key(&first)]));
 }
+
+#[test]
+fn an_http_route_and_a_grpc_route_on_one_host_get_their_own_requests() {
+    let rules = json!([{"backendRefs": [orders()]}]);
+    // The names decide a tie.
+    for name in ["a", "z"] {
+        let mut calls = route(&format!("shop/{name}"), rules.clone());
+        calls["kind"] = json!("GRPCRoute");
+        let mut cluster = Cluster::new();
+        cluster.apply(&[calls, route("shop/pages", rules.clone())]);
+
+        assert!(cluster.route_for("text/html").ends_with("http-0"));
+        assert!(cluster.route_for("application/grpc+proto").ends_with("grpc-0"));
+    }
+}
