@@ -77,6 +77,7 @@ impl<'c> Follower<'c> {
         let collection = Collection {
             group: "discovery.k8s.io",
             version: "v1",
+            older_version: None,
             kind: "EndpointSlice",
             plural: "endpointslices",
             namespace: self.namespace.map(Name::to_string),

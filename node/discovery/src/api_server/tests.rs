@@ -35,8 +35,16 @@ async fn events(replies: &[Reply], is_optional: bool, count: usize) -> Vec<Strin
     });
     let limited = service_fn(move |request: Request<Body>| send_limited(server.clone(), request));
     let (group, version, kind, plural) = ("", "v1", "Service", "services");
-    let collection =
-        Collection { group, version, kind, plural, namespace: None, field_selector: None, is_optional };
+    let collection = Collection {
+        group,
+        version,
+        older_version: Some("v1alpha3"),
+        kind,
+        plural,
+        namespace: None,
+        field_selector: None,
+        is_optional,
+    };
     let describe = |event: Event| match event {
         Event::Listed(objects) => format!("listed {}", objects.len()),
         Event::Put(object) | Event::Deleted(object) => {
@@ -64,9 +72,15 @@ async fn a_broken_watch_is_a_failure_and_leads_to_a_new_list() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_older_version_is_watched_if_the_server_lacks_the_current_one() {
+    let missing = (404, "404 page not found\n", true);
+    assert_eq!(events(&[missing, (200, LIST, true)], true, 1).await, ["listed 1"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_a_missing_crd_counts_as_empty() {
     let missing = (404, "404 page not found\n", true);
-    assert_eq!(events(&[missing, (200, LIST, true)], true, 2).await, ["listed 0", "listed 1"]);
+    assert_eq!(events(&[missing, missing, (200, LIST, true)], true, 2).await, ["listed 0", "listed 1"]);
     for (reply, is_optional) in [
         (missing, false),
         ((404, "<html>", true), true),

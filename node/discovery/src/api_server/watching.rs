@@ -35,6 +35,8 @@ pub(crate) struct Collection {
     /// Empty for the core group.
     pub group: &'static str,
     pub version: &'static str,
+    /// A version with the same fields, which is watched if the server lacks `version`.
+    pub older_version: Option<&'static str>,
     pub kind: &'static str,
     pub plural: &'static str,
     /// `None` for all namespaces, and for a kind without namespaces.
@@ -42,6 +44,20 @@ pub(crate) struct Collection {
     pub field_selector: Option<&'static str>,
     /// True if the collection counts as empty while its CRD is not installed.
     pub is_optional: bool,
+}
+
+impl Collection {
+    fn resource(&self, version: &str) -> ApiResource {
+        let kind = GroupVersionKind::gvk(self.group, version, self.kind);
+        ApiResource::from_gvk_with_plural(&kind, self.plural)
+    }
+
+    fn api(&self, client: kube::Client, version: &str) -> Api<DynamicObject> {
+        match &self.namespace {
+            Some(namespace) => Api::namespaced_with(client, namespace, &self.resource(version)),
+            None => Api::all_with(client, &self.resource(version)),
+        }
+    }
 }
 
 /// A change of a collection. Objects have `apiVersion` and `kind`, but no `managedFields`.
@@ -57,19 +73,16 @@ pub(crate) enum Event {
 
 /// Follows a collection, with backoff and time limits. The stream never ends.
 pub(crate) fn watch(client: kube::Client, collection: Collection) -> impl Stream<Item = Event> + Send {
-    let kind = GroupVersionKind::gvk(collection.group, collection.version, collection.kind);
-    let resource = ApiResource::from_gvk_with_plural(&kind, collection.plural);
-    let api: Api<DynamicObject> = match &collection.namespace {
-        Some(namespace) => Api::namespaced_with(client, namespace, &resource),
-        None => Api::all_with(client, &resource),
-    };
+    let api = collection.api(client.clone(), collection.version);
     let field_selector = collection.field_selector.map(str::to_owned);
     let settings = watcher::Config { field_selector, timeout: Some(WATCH_S), ..watcher::Config::default() };
     let watch = Watch {
         events: watcher::watcher(api.clone(), settings.clone()).boxed(),
         api,
         settings,
-        resource,
+        older_api: collection.older_version.map(|version| collection.api(client, version)),
+        uses_older_api: false,
+        resource: collection.resource(collection.version),
         is_optional: collection.is_optional,
         listed: None,
         retry: 0,
@@ -80,6 +93,9 @@ pub(crate) fn watch(client: kube::Client, collection: Collection) -> impl Stream
 
 struct Watch {
     api: Api<DynamicObject>,
+    older_api: Option<Api<DynamicObject>>,
+    /// True if `events` come from `older_api`. Each restart tries `api` first.
+    uses_older_api: bool,
     settings: watcher::Config,
     resource: ApiResource,
     is_optional: bool,
@@ -119,6 +135,11 @@ impl Watch {
                     self.restart(Duration::ZERO);
                 }
                 Err(error) if self.is_optional && is_missing_kind(&error) => {
+                    if let Some(api) = self.older_api.clone().filter(|_| !self.uses_older_api) {
+                        self.events = watcher::watcher(api, self.settings.clone()).boxed();
+                        self.uses_older_api = true;
+                        continue;
+                    }
                     self.restart(MISSING_INTERVAL);
                     return Event::Listed(Vec::new());
                 }
@@ -138,6 +159,7 @@ impl Watch {
     }
 
     fn restart(&mut self, delay: Duration) {
+        self.uses_older_api = false;
         let events = watcher::watcher(self.api.clone(), self.settings.clone()).boxed();
         let delayed = async move {
             sleep(delay).await;

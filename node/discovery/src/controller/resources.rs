@@ -25,7 +25,18 @@ pub(super) fn collection(kind: ResourceKind, namespace: Option<String>) -> Colle
     };
     let field_selector = (kind == ResourceKind::Secret).then_some("type=kubernetes.io/tls");
     let is_optional = group == GATEWAY_GROUP;
-    Collection { group, version, kind: kind.kind(), plural, namespace, field_selector, is_optional }
+    // The CRDs before 1.4 have only this version. Without its policies, requests would lack TLS.
+    let older_version = (kind == ResourceKind::BackendTlsPolicy).then_some("v1alpha3");
+    Collection {
+        group,
+        version,
+        older_version,
+        kind: kind.kind(),
+        plural,
+        namespace,
+        field_selector,
+        is_optional,
+    }
 }
 
 /// Returns the collections that the controller of a registry watches.
