@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use model::{Kind, Name, controller::KubernetesOrigin, route::PROXY_TLS};
+use model::{Kind, Name, check::foreign_syntax, controller::KubernetesOrigin, route::PROXY_TLS};
 use serde_json::{Value, json};
 
 use crate::{
@@ -36,7 +36,7 @@ pub(crate) struct TranslatedRoute {
 struct Faults {
     /// Set if no rule is valid.
     refusal: Option<Fault>,
-    /// Set if only some rules are valid.
+    /// Set if only some rules are valid, or if a part of a rule has no effect.
     partial: Option<Fault>,
     unresolved: Option<Fault>,
 }
@@ -84,6 +84,7 @@ impl TranslatedRoute {
         let (kind, name) = (key.kind.kind(), format!("{}/{}", key.namespace, key.name));
         let protocol = kind.trim_end_matches("Route").to_ascii_lowercase();
         let (mut errors, mut budget) = (Vec::new(), RegexBudget::default());
+        let mut warnings = Vec::new();
         for (number, rule) in (0..u16::MAX).zip(rules) {
             resolver.name =
                 resolver.context.name(&key.namespace, &format!("{}.{protocol}-{number}", key.name));
@@ -101,6 +102,8 @@ impl TranslatedRoute {
             let base = json!({"hosts": placement.hosts, "kubernetes": origin});
             if let Err(error) = self.add_rule(&mut resolver, &mut budget, rule, base, action) {
                 errors.push(format!("Rule {number}: {error}"));
+            } else if let Some(warning) = find_ineffective_part(key.kind, rule) {
+                warnings.push(format!("Rule {number}: {warning}"));
             }
         }
         self.tls_policies = resolver.tls_policies;
@@ -111,7 +114,10 @@ impl TranslatedRoute {
             faults.refusal = Some(Fault::new(UNSUPPORTED, message));
         } else if !errors.is_empty() {
             // The Gateway API requires the message to begin with "Dropped Rule".
-            faults.partial = Some(Fault::new(UNSUPPORTED, format!("Dropped {}", errors.join(". "))));
+            warnings.insert(0, format!("Dropped {}", errors.join(". ")));
+        }
+        if !warnings.is_empty() {
+            faults.partial = Some(Fault::new(UNSUPPORTED, warnings.join(". ")));
         }
         faults
     }
@@ -133,6 +139,12 @@ impl TranslatedRoute {
             let matches: Vec<_> =
                 rule::matches(kind, rule).into_iter().map(|entry| budget.admit(entry?)).collect();
             action = matches.iter().find_map(|entry| entry.clone().err()).map_or(action, Err);
+
+            // Beside a working match, such as `/a` for `/a/*`, a wildcard only gets a warning.
+            let wildcards: Vec<String> = matches.iter().flatten().filter_map(find_wildcard).collect();
+            if wildcards.len() == matches.len() {
+                action = Err(wildcards.join("; "));
+            }
             base["match"] = matches.into_iter().flatten().collect();
         }
         let result = action.and_then(|action| check_route(resolver, base.clone(), &action));
@@ -155,6 +167,35 @@ impl TranslatedRoute {
         }
         result
     }
+}
+
+/// Describes a part of a valid rule that does not do what it seems to.
+fn find_ineffective_part(kind: ResourceKind, rule: &Value) -> Option<String> {
+    for entry in rule::matches(kind, rule).iter().flatten() {
+        if let Some(wildcard) = find_wildcard(entry) {
+            return Some(wildcard);
+        }
+        if let Some(regex) = entry["path"]["regex"].as_str().filter(|regex| regex.contains("/*"))
+            && let Err(glob) = foreign_syntax::check_regex(regex)
+        {
+            return Some(glob);
+        }
+    }
+
+    rule["sessionPersistence"]
+        .is_object()
+        .then(|| "sessionPersistence is not supported, and has no effect".to_owned())
+}
+
+/// Describes an entry of `match` whose exact path or prefix seems to be a pattern.
+fn find_wildcard(entry: &Value) -> Option<String> {
+    let path = entry["path"]["prefix"].as_str().or(entry["path"]["exact"].as_str())?;
+    foreign_syntax::check_literal(path).is_err().then(|| {
+        format!(
+            "{path:?} is compared literally: a PathPrefix without wildcards takes all paths below it, and \
+             other patterns need the type RegularExpression"
+        )
+    })
 }
 
 /// Returns the route with this action, and the upstreams and policies that it needs.

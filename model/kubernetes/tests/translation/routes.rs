@@ -227,3 +227,26 @@ fn an_http_route_and_a_grpc_route_on_one_host_get_their_own_requests() {
         assert!(cluster.route_for("application/grpc+proto").ends_with("grpc-0"));
     }
 }
+
+#[test]
+fn a_rule_with_only_wildcard_paths_is_not_accepted() {
+    for path in ["/admin/*", "/users/:id"] {
+        let (_, parent) =
+            translate(json!({"matches": [{"path": {"value": path}}], "backendRefs": [orders()]}));
+        assert_eq!(condition(&parent, "Accepted"), "False UnsupportedValue");
+        assert!(parent.to_string().contains("PathPrefix"), "{parent}");
+    }
+}
+
+#[test]
+fn a_part_without_effect_is_reported_while_its_rule_is_served() {
+    for (field, value) in [
+        ("matches", json!([{"path": {"value": "/a"}}, {"path": {"value": "/a/*"}}])),
+        ("matches", json!([{"path": {"type": "RegularExpression", "value": "/a/*"}}])),
+        ("sessionPersistence", json!({"type": "Cookie"})),
+    ] {
+        let (route, parent) = translate(json!({field: value, "backendRefs": [orders()]}));
+        assert_eq!(route["upstream"], UPSTREAM);
+        assert_eq!(condition(&parent, "PartiallyInvalid"), "True UnsupportedValue");
+    }
+}
