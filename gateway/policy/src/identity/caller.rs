@@ -46,7 +46,7 @@ pub struct AccessToken {
     /// The id of the cluster key that protects the token or session. Open streams end when the key
     /// is removed.
     pub rotating_key: Option<CompactString>,
-    /// All claims.
+    /// All claims, except [unverified ones](without_unverified).
     pub claims: Value,
 }
 
@@ -134,6 +134,7 @@ impl<'a> Caller<'a> {
 impl AccessToken {
     /// Reads the claims of a token of this issuer.
     pub fn new(claims: Value, issuer: &str) -> Self {
+        let claims = without_unverified(claims);
         let issued_s = claims.member("iat").and_then(|value| value.as_double()).unwrap_or_default();
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "saturates")]
         let issued_s = issued_s as u64;
@@ -148,6 +149,21 @@ impl AccessToken {
     }
 }
 
+/// Removes the email address and the phone number if the provider marks them as unverified (OpenID
+/// Connect Core, section 5.1). At many providers, a user can enter the address of somebody else.
+pub fn without_unverified(mut claims: Value) -> Value {
+    for (claim, flag) in [("email", "email_verified"), ("phone_number", "phone_number_verified")] {
+        let Some(flag) = claims.member(flag) else { continue };
+        // Cognito sends the boolean as a string.
+        let is_verified = flag.to_text().is_some_and(|text| text.eq_ignore_ascii_case("true"));
+        if !is_verified {
+            let members = claims.members().unwrap_or_default();
+            claims = Value::object(members.into_iter().filter(|(name, _)| name != claim));
+        }
+    }
+    claims
+}
+
 /// Returns the scopes: a space-separated string (RFC 8693, section 4.2), or a list for some
 /// providers.
 fn scopes(claims: &Value) -> Box<[Box<str>]> {
@@ -156,5 +172,29 @@ fn scopes(claims: &Value) -> Box<[Box<str>]> {
         (Some(text), _) => text.split_ascii_whitespace().map(Box::from).collect(),
         (_, Some(elements)) => elements.iter().filter_map(|one| Some(one.as_text()?.into())).collect(),
         _ => Box::default(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_has_no_unverified_email_address_or_phone_number() {
+        for claim in ["email", "phone_number"] {
+            for (flag, is_kept) in [
+                ("true", true),
+                (r#""true""#, true),
+                ("false", false),
+                (r#""false""#, false),
+                ("0", false),
+                ("null", false),
+            ] {
+                let json = format!(r#"{{"sub":"7","{claim}":"a","{claim}_verified":{flag}}}"#);
+                let token = AccessToken::new(Value::from_json(json).unwrap(), "");
+                assert_eq!(token.claims.member(claim).is_some(), is_kept, "{claim}: {flag}");
+                assert!(token.claims.member("sub").is_some());
+            }
+        }
     }
 }

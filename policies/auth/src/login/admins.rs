@@ -9,6 +9,7 @@ use model::{Code, Config, Name, Sso, cluster::Role, sso::SsoGrant};
 use parking_lot::Mutex;
 use policy::{
     Reason, Violations,
+    caller::without_unverified,
     cluster::sso::{Proof, SingleSignOn, Verified},
     support::read_trusted,
 };
@@ -144,13 +145,11 @@ fn all_claims(grant: &Grant) -> Result<Value, Failure> {
     Ok(Value::object(claims.members().into_iter().flatten().chain(others)))
 }
 
-/// Returns the email address unless it is marked as unverified, or else the subject.
+/// Returns the email address, or else the subject.
 fn who(claims: &Value) -> Option<String> {
     let text =
         |name: &str| Some(claims.member(name)?.to_text()?.into_owned()).filter(|text| !text.is_empty());
-    // Cognito sends the boolean as a string.
-    let is_unverified = text("email_verified").is_some_and(|text| text != "true");
-    text("email").filter(|_| !is_unverified).or_else(|| text("sub"))
+    text("email").or_else(|| text("sub"))
 }
 
 /// Returns the highest role of the true grants. They are compiled here, so only for a valid proof.
@@ -163,6 +162,7 @@ fn role(sso: &Sso, claims: &Value) -> Option<Role> {
 }
 
 fn verified(name: &Name, sso: &Sso, claims: &Value) -> Result<Verified, Failure> {
+    let claims = &without_unverified(claims.clone());
     let who = who(claims).ok_or_else(|| refused("the token has neither the claim email nor sub"))?;
     Ok(Verified { sso: name.clone(), who, role: role(sso, claims) })
 }
@@ -298,7 +298,9 @@ mod tests {
     }
 
     #[test]
-    fn an_unverified_email_address_names_nobody() {
+    fn an_unverified_email_address_names_nobody_and_gets_no_role() {
+        let grants = json!([{"when": "claims.email.endsWith('@b')", "role": "admin"}]);
+        let sso: Sso = serde_json::from_value(json!({"issuer": "https://idp", "grants": grants})).unwrap();
         for (given, name) in [
             (json!({"sub": "7", "email": "a@b"}), Some("a@b")),
             (json!({"sub": "7", "email": "a@b", "email_verified": true}), Some("a@b")),
@@ -307,7 +309,9 @@ mod tests {
             (json!({"sub": "7", "email": ""}), Some("7")),
             (json!({"sub": ""}), None),
         ] {
-            assert_eq!(who(&claims(&given)).as_deref(), name, "{given}");
+            let login = verified(&Name::new("corp").unwrap(), &sso, &claims(&given)).ok();
+            assert_eq!(login.as_ref().map(|login| login.who.as_str()), name, "{given}");
+            assert_eq!(login.and_then(|login| login.role).is_some(), name == Some("a@b"), "{given}");
         }
     }
 

@@ -10,9 +10,10 @@ use policy::caller::{AccessToken, token_group};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
-/// Claims that are always stored. Revocations match on the first three; the others signal that the
-/// provider omitted the groups.
-pub(super) const KEPT_CLAIMS: [&str; 5] = ["iss", "sub", "sid", "_claim_names", "hasgroups"];
+/// Claims that are always stored. Revocations match on the first three. The others signal that the
+/// provider has omitted the groups, or has not verified a claim.
+pub(super) const KEPT_CLAIMS: [&str; 7] =
+    ["iss", "sub", "sid", "_claim_names", "hasgroups", "email_verified", "phone_number_verified"];
 /// The default lifetime of an access token, in seconds.
 const TOKEN_LIFETIME_S: u64 = 3_600;
 

@@ -128,6 +128,18 @@ fn only_chosen_claims_are_stored_besides_those_for_revocations() {
 }
 
 #[test]
+fn a_session_has_no_unverified_email_address_whichever_claims_it_stores() {
+    for is_verified in [false, true] {
+        let token = token(&json!({"sub": "7", "email": "ann@a", "email_verified": is_verified}));
+        for claims in [None, Some(vec!["email".to_owned()])] {
+            let session = begin(&token, json!({}), &Rules { claims, ..rules() }, 1);
+            let caller = session.caller("https://a", "shop").unwrap();
+            assert_eq!(caller.claims.member("email").is_some(), is_verified);
+        }
+    }
+}
+
+#[test]
 fn tokens_are_refreshed_before_they_expire() {
     let token = token(&json!({"sub": "7"}));
     let rules = Rules { forwards_token: true, refreshes: true, ..rules() };

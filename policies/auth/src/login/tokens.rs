@@ -8,7 +8,7 @@ use expression::Value;
 use futures::{FutureExt, future::BoxFuture};
 use http::{HeaderValue, Response, StatusCode};
 use model::Name;
-use policy::Reason;
+use policy::{Reason, caller::without_unverified};
 use serde::Deserialize;
 
 use super::{refresh::Refreshes, session::Grant};
@@ -243,6 +243,7 @@ impl RelyingParty<'_> {
             tracing::warn!(%policy, status, "the identity provider does not return the user's claims");
             return None;
         }
-        Some(response.body().clone())
+        // After the merge, `email_verified` of the ID token would vouch for this address.
+        Some(without_unverified(more?).to_json().into())
     }
 }
