@@ -9,6 +9,7 @@ use crate::{
     code::Code,
     compile::{Embedding, compile, looks_like_unquoted_string, quoting_hint},
     cost::{Cost, CostLimit},
+    requirement::{self, MemberTest},
     run::Run,
     syntax::{SourceError, parse},
     value::Kind,
@@ -74,6 +75,12 @@ impl Program {
     /// static analysis can tell.
     pub fn absence_effect(&self, absence: &dyn Fn(&Name) -> Option<Absence>) -> AbsenceEffect {
         absence::effect(&self.0.code, &self.0.names, absence)
+    }
+
+    /// True if the condition can only be true together with a comparison that `accepts` approves.
+    /// The analysis follows `&&` and `||`, and returns false if in doubt.
+    pub fn requires(&self, accepts: fn(MemberTest<'_>) -> bool) -> bool {
+        requirement::requires(&self.0.code, accepts)
     }
 
     /// Evaluates the expression. `cost_max` limits the time and memory of the run, and the size of

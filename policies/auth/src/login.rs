@@ -21,6 +21,7 @@ mod seal;
 mod session;
 mod site;
 mod spec;
+mod sso;
 mod start;
 #[cfg(test)]
 mod tests;
@@ -150,7 +151,7 @@ impl PolicyType for LoginPolicy {
 
     fn check_object(kind: Kind, name: &Name, config: &Config, violations: &mut Violations) {
         if let Some(sso) = config.sso.get(name).filter(|_| kind == Kind::Sso) {
-            admins::check(name, &sso.spec, violations);
+            sso::check(name, &sso.spec, violations);
         }
     }
 

@@ -58,6 +58,8 @@ async fn invalid_objects_are_refused(data: &Path, sso: &Value) {
         ("lifetime", json!("25h")),
         ("scopes", json!(["email"])),
         ("grants", json!([{"when": "request.path == '/'", "role": "admin"}])),
+        ("grants", json!([{"when": "'platform'", "role": "admin"}])),
+        ("tls", json!({})),
         ("client", json!({"id": "people", "secret": "none"})),
     ] {
         let mut invalid = sso.clone();
@@ -65,6 +67,13 @@ async fn invalid_objects_are_refused(data: &Path, sso: &Value) {
         let (status, problem) = send(data, Method::PUT, "/v1/sso/ci", invalid).await;
         assert!(status == 422 && problem.to_string().contains(&format!("sso.ci.{field}")), "{problem}");
     }
+
+    let mut for_pipelines = sso.clone();
+    for_pipelines.as_object_mut().unwrap().remove("client");
+    for_pipelines["scopes"] = json!(["openid", "deploy"]);
+    let (_, problem) = send(data, Method::PUT, "/v1/sso/ci", for_pipelines).await;
+    assert!(problem.to_string().contains("no effect without client"), "{problem}");
+
     let viewer = [("x-phalanx-role", "viewer")];
     assert_eq!(ask(data, Method::GET, "/v1/sso", &viewer, Value::Null).await.unwrap().0, 403);
 }

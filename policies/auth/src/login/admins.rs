@@ -1,4 +1,4 @@
-//! Logins of admins: checks `sso` objects, and the proofs of people and pipelines (ADR 0144).
+//! Logins of admins: checks the proofs of people and pipelines (ADR 0144).
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -8,15 +8,13 @@ use futures::{FutureExt, future::BoxFuture};
 use model::{Code, Config, Name, Sso, cluster::Role, sso::SsoGrant};
 use parking_lot::Mutex;
 use policy::{
-    Reason, Violations,
+    Reason,
     caller::without_unverified,
     cluster::sso::{Proof, SingleSignOn, Verified},
-    support::read_trusted,
 };
 
 use super::{
     session::Grant,
-    spec::check_scopes,
     tokens::{AuthorizationCode, GrantProblem, RelyingParty},
 };
 use crate::{
@@ -46,42 +44,7 @@ pub(super) struct AdminLogins {
     warnings: LogLimit,
 }
 
-/// Checks what the schema of an `sso` can't express.
-pub(super) fn check(name: &Name, sso: &Sso, violations: &mut Violations) {
-    let path = |field: &str| format!("sso.{name}.{field}");
-    if source(sso).resolve(&sso.issuer).is_err() || sso.issuer.contains(['?', '#']) {
-        let message = "must be a URL that begins with https:// and has no query, exactly as `iss` in the \
-                       provider's tokens. Only loopback addresses may use http://";
-        violations.add(path("issuer"), message.to_owned());
-    }
-    if sso.client.is_none() && sso.audience.is_empty() {
-        let message = "is missing: set client for people, or audience for pipelines";
-        violations.add(path("client"), message.to_owned());
-    }
-    if sso.audience.iter().any(String::is_empty) {
-        violations.add(path("audience"), "has an empty value: write `aud` of the tokens".to_owned());
-    }
-    if sso.client.as_ref().is_some_and(|client| sso.audience.contains(&client.id)) {
-        let message = "has the id of client, so an ID token of a person could log in without PKCE and nonce: \
-                       give pipelines another audience";
-        violations.add(path("audience"), message.to_owned());
-    }
-    if let Some(Err(error)) = sso.tls.as_ref().and_then(|tls| tls.ca.as_deref()).map(read_trusted) {
-        violations.add(path("tls.ca"), error);
-    }
-    check_scopes(&sso.scopes, &path("scopes"), violations);
-    for (index, grant) in sso.grants.iter().enumerate() {
-        if let Err(problems) = Program::compile(&grant.when, &claims_scope()) {
-            violations.add_problems(&path(&format!("grants[{index}].when")), &problems);
-        }
-        if grant.role == Role::Registrar {
-            let message = "must be viewer, operator or admin. A registrar needs `gwctl token create`";
-            violations.add(path(&format!("grants[{index}].role")), message.to_owned());
-        }
-    }
-}
-
-fn source(sso: &Sso) -> KeySource {
+pub(super) fn source(sso: &Sso) -> KeySource {
     let ca = sso.tls.as_ref().and_then(|tls| tls.ca.as_deref()).map(Box::from);
     KeySource { ca, ..KeySource::new(&sso.issuer) }
 }

@@ -1,0 +1,146 @@
+//! Checks an `sso` that a change puts into the config.
+
+use expression::{MemberTest, Program};
+use model::{Name, Sso, cluster::Role, sso::default_scopes};
+use policy::{Violations, support::read_trusted};
+
+use super::{admins::source, spec::check_scopes};
+use crate::identity::claims_scope;
+
+/// The issuers that sign tokens for the pipelines of all their customers, with any audience.
+const SHARED_ISSUERS: [&str; 2] = ["https://token.actions.githubusercontent.com", "https://gitlab.com"];
+/// The claims of these issuers that another customer can't get with the same value.
+const OWNER_CLAIMS: [&str; 12] = [
+    "sub",
+    "repository",
+    "repository_id",
+    "repository_owner",
+    "repository_owner_id",
+    "workflow_ref",
+    "enterprise",
+    "enterprise_id",
+    "project_id",
+    "project_path",
+    "namespace_id",
+    "namespace_path",
+];
+
+/// Checks what the schema of an `sso` can't express.
+pub(super) fn check(name: &Name, sso: &Sso, violations: &mut Violations) {
+    let path = |field: &str| format!("sso.{name}.{field}");
+    if source(sso).resolve(&sso.issuer).is_err() || sso.issuer.contains(['?', '#']) {
+        let message = "must be a URL that begins with https:// and has no query, exactly as `iss` in the \
+                       provider's tokens. Only loopback addresses may use http://";
+        violations.add(path("issuer"), message.to_owned());
+    }
+    if sso.client.is_none() && sso.audience.is_empty() {
+        let message = "is missing: set client for people, or audience for pipelines";
+        violations.add(path("client"), message.to_owned());
+    }
+    if sso.audience.iter().any(String::is_empty) {
+        violations.add(path("audience"), "has an empty value: write `aud` of the tokens".to_owned());
+    }
+    if sso.client.as_ref().is_some_and(|client| sso.audience.contains(&client.id)) {
+        let message = "has the id of client, so an ID token of a person could log in without PKCE and nonce: \
+                       give pipelines another audience";
+        violations.add(path("audience"), message.to_owned());
+    }
+    if let Some(Err(error)) = sso.tls.as_ref().and_then(|tls| tls.ca.as_deref()).map(read_trusted) {
+        violations.add(path("tls.ca"), error);
+    }
+    if sso.tls.is_some() && sso.issuer.starts_with("http://") {
+        let message = "has no effect, because issuer begins with http://: delete it, or use https://";
+        violations.add(path("tls"), message.to_owned());
+    }
+
+    check_scopes(&sso.scopes, &path("scopes"), violations);
+    if sso.client.is_none() && sso.scopes != default_scopes() {
+        let message = "has no effect without client: to require a scope of pipelines, test it in a grant";
+        violations.add(path("scopes"), message.to_owned());
+    }
+
+    for (index, grant) in sso.grants.iter().enumerate() {
+        let when_path = path(&format!("grants[{index}].when"));
+        match Program::compile(&grant.when, &claims_scope()) {
+            Ok(when) => {
+                if let Err(message) = check_condition(sso, &when) {
+                    violations.add(when_path, message.to_owned());
+                }
+            }
+            Err(problems) => violations.add_problems(&when_path, &problems),
+        }
+        if grant.role == Role::Registrar {
+            let message = "must be viewer, operator or admin. A registrar needs `gwctl token create`";
+            violations.add(path(&format!("grants[{index}].role")), message.to_owned());
+        }
+    }
+}
+
+/// Checks that the condition of a grant can be true, but not for everybody on the internet.
+fn check_condition(sso: &Sso, when: &Program) -> Result<(), &'static str> {
+    let constant = when.as_constant();
+    if constant.is_some_and(|value| value.as_bool().is_none()) {
+        return Err("is never true: write a condition, such as `'platform' in claims.groups`");
+    }
+    if !SHARED_ISSUERS.contains(&sso.issuer.trim_end_matches('/')) {
+        return Ok(());
+    }
+
+    if !sso.audience.is_empty() && !when.requires(identifies_owner) {
+        return Err(
+            "must name your repository or its owner, because this issuer signs tokens for all its customers: \
+             require `claims.repository_id == 'ID'` (GitHub) or `claims.project_id == 'ID'` (GitLab) with \
+             `&&`. Give people an sso without audience",
+        );
+    }
+    if constant.is_some() {
+        return Err("must read claims, because anybody can create an account at this provider");
+    }
+    Ok(())
+}
+
+/// True if only one customer passes the test. The prefix `acme` would also match `acme-evil/app`.
+fn identifies_owner(test: MemberTest<'_>) -> bool {
+    OWNER_CLAIMS.contains(&test.member) && test.prefix.is_none_or(|prefix| prefix.contains('/'))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn is_accepted(issuer: &str, when: &str) -> bool {
+        let sso = json!({"issuer": issuer, "audience": ["prod"], "grants": []});
+        let when = Program::compile(when, &claims_scope()).unwrap();
+        check_condition(&serde_json::from_value(sso).unwrap(), &when).is_ok()
+    }
+
+    #[test]
+    fn a_grant_for_a_shared_issuer_must_require_an_owner() {
+        for issuer in SHARED_ISSUERS {
+            for when in [
+                "claims.repository_id == '4711' && claims.ref == 'refs/heads/main'",
+                "claims.ref == 'main' && ('1' == claims.project_id || claims['namespace_id'] == '2')",
+                "claims.repository in ['acme/a', 'acme/b']",
+                "claims.sub.startsWith('repo:acme/')",
+            ] {
+                assert!(is_accepted(issuer, when), "{when}");
+            }
+            for when in [
+                "true",
+                "claims.ref == 'claims.repository_id'",
+                "claims.repository_id == '4711' || claims.ref == 'refs/heads/main'",
+                "claims.repository != 'acme/a'",
+                "!(claims.repository == 'acme/a')",
+                "has(claims.repository)",
+                "claims.repository_owner == claims.actor",
+                "claims.sub.startsWith('repo:acme')",
+                "claims.sub.endsWith(':ref:refs/heads/main')",
+            ] {
+                assert!(!is_accepted(issuer, when), "{when}");
+                assert!(is_accepted("https://ci.corp", when), "{when}");
+            }
+        }
+    }
+}
