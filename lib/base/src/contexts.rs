@@ -10,7 +10,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::file::write_atomically;
+use crate::file::{hide_from_git, write_atomically};
 
 /// Why the file can't be used.
 #[derive(Debug, thiserror::Error)]
@@ -113,7 +113,12 @@ impl Contexts {
         let path = &std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let lock = || -> std::io::Result<std::fs::File> {
-            std::fs::create_dir_all(dir)?;
+            // An existing directory may have other files, which belong into a repository.
+            if !dir.exists() {
+                std::fs::create_dir_all(dir)?;
+                // Another process may be writing the same file.
+                let _ = hide_from_git(dir);
+            }
             let lock = std::fs::File::create(path.with_extension("lock"))?;
             lock.lock()?;
             Ok(lock)

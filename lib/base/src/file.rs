@@ -7,6 +7,9 @@ use std::{
     path::Path,
 };
 
+/// The name of the file that [`hide_from_git`] writes.
+pub const GITIGNORE: &str = ".gitignore";
+
 /// Replaces a file, so that it has either its old or its new content after a crash. Only its owner
 /// can read the new file. Concurrent writers of one path need a lock, because they share
 /// `PATH.tmp`.
@@ -32,6 +35,19 @@ pub fn create_private(path: &Path) -> io::Result<File> {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         _ => OpenOptions::new().write(true).create_new(true).mode(0o600).open(path),
     }
+}
+
+/// Keeps `git add` from staging a directory with secrets. Existing rules are left unchanged.
+///
+/// # Errors
+/// The error of the operating system.
+pub fn hide_from_git(directory: &Path) -> io::Result<()> {
+    let path = directory.join(GITIGNORE);
+    // A crash or a full disk can leave an empty file.
+    if fs::metadata(&path).is_ok_and(|file| file.len() > 0) {
+        return Ok(());
+    }
+    create_private(&path)?.write_all(b"*\n")
 }
 
 /// Syncs the directory that contains `path`, so that a rename or removal of `path` is durable.

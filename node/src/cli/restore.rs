@@ -169,7 +169,7 @@ fn must_be_unused(data: &Path) -> anyhow::Result<()> {
     let what = || format!("read the data directory {}", data.display());
     for entry in std::fs::read_dir(data).with_context(what)? {
         let name = entry.with_context(what)?.file_name();
-        if name != "lock" && name != "lost+found" && name != data_key::FILE {
+        if name != "lock" && name != "lost+found" && name != data_key::FILE && name != base::file::GITIGNORE {
             bail!(
                 "{} is not empty (it contains {}): move the directory away, or choose an empty one",
                 data.display(),

@@ -23,14 +23,24 @@ const NON_OWNER_BITS: u32 = 0o077;
 /// The sticky bit, which world-writable directories such as `/tmp` have.
 const STICKY: u32 = 0o1000;
 
-/// Creates a private directory, or restricts an existing one to the node's user.
-///
-/// `/` and directories like `/tmp` are left unchanged, with a warning. The node's files in them are
-/// still private.
+/// Creates a directory for secrets if it is missing, and hides it from other users and from Git.
 ///
 /// # Errors
 /// Fails if the directory can't be created or read.
 pub(crate) fn make_private(folder: &Path) -> io::Result<()> {
+    restrict_to_owner(folder)?;
+    // A node must also start with a full disk.
+    if let Err(error) = base::file::hide_from_git(folder) {
+        tracing::warn!(folder = %folder.display(), %error, "can't write .gitignore into the data directory");
+    }
+    Ok(())
+}
+
+/// Creates a private directory, or restricts an existing one to the node's user.
+///
+/// `/` and directories like `/tmp` are left unchanged, with a warning. The node's files in them are
+/// still private.
+fn restrict_to_owner(folder: &Path) -> io::Result<()> {
     let mode = match fs::metadata(folder) {
         Ok(found) => found.permissions().mode(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -142,5 +152,19 @@ mod tests {
         fs::set_permissions(&file, Permissions::from_mode(0o644)).unwrap();
         make_private(dir.path()).unwrap();
         assert_eq!((mode(dir.path()), mode(&file)), (0o1777, 0o600));
+    }
+
+    #[test]
+    fn git_ignores_new_and_existing_folders_unless_they_have_their_own_rules() {
+        let dir = folder(0o700);
+        for data in [dir.path().to_owned(), dir.path().join("new")] {
+            let rules = data.join(".gitignore");
+            make_private(&data).unwrap();
+            assert_eq!(fs::read_to_string(&rules).unwrap(), "*\n");
+
+            fs::write(&rules, "own").unwrap();
+            make_private(&data).unwrap();
+            assert_eq!(fs::read_to_string(&rules).unwrap(), "own");
+        }
     }
 }

@@ -23,7 +23,8 @@ pub(super) const MARKER_FILE: &str = "removed.json";
 /// The addresses of the other members at the time of the last removal.
 const ADDRESSES_FILE: &str = "former-members.json";
 /// Entries of the data directory that stay, at least in part.
-const PRESERVED_ENTRIES: [&str; 7] = [
+const PRESERVED_ENTRIES: [&str; 8] = [
+    base::file::GITIGNORE,
     MARKER_FILE,
     ADDRESSES_FILE,
     super::restored::MOVE_FILE,
