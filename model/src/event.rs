@@ -174,7 +174,7 @@ impl ClusterChange {
 /// A completed admin action.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Event {
-    /// The number of the event. Numbers have no gaps.
+    /// The number of the event. A gap means that events were dropped.
     pub number: u64,
     /// When the leader proposed the action, in milliseconds since the Unix epoch.
     pub at_ms: u64,

@@ -176,7 +176,12 @@ impl State {
                     }
                     self.end_logins(&change.ops, steps);
                     let configs = (&before, &self.config);
-                    self.history.add_change(&applied(request), &change.ops, configs, &mut touched);
+                    self.history.add_change(
+                        &applied(request, &self.cluster),
+                        &change.ops,
+                        configs,
+                        &mut touched,
+                    );
                 }
                 self.change_unconfirmed(request, outcome, &mut touched);
                 Response::Change(outcome)
@@ -241,7 +246,7 @@ impl State {
             let total = subjects.len();
             subjects.truncate(OBJECTS_MAX);
             subjects.shrink_to_fit();
-            self.history.add_event(&applied(request), (subjects, total), None, &mut touched);
+            self.history.add_event(&applied(request, &self.cluster), (subjects, total), None, &mut touched);
         }
         steps.extend(touched.iter().map(|key| self.history_step(key)));
         // The outcome of a revision conflict is not stored, because the edit is checked and
@@ -327,8 +332,9 @@ impl State {
 }
 
 /// Extracts the request fields that its history event needs.
-fn applied(request: &Request) -> Applied<'_> {
-    Applied { at_ms: request.at_ms, author: &request.author, action: request.action.as_ref() }
+fn applied<'a>(request: &'a Request, cluster: &Cluster) -> Applied<'a> {
+    let level = cluster.feature_level.level;
+    Applied { at_ms: request.at_ms, author: &request.author, action: request.action.as_ref(), level }
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use std::{
 };
 
 use futures::StreamExt;
-use model::{Change, Config, NodeId, Outcome, Revision};
+use model::{Change, Config, NodeId, Outcome, Revision, event::Action};
 use openraft::{
     Instant as _, Raft,
     async_runtime::WatchReceiver,
@@ -45,13 +45,17 @@ enum Proposal {
 }
 
 impl Proposal {
+    /// The request that the audit log records, if any.
+    fn action(&self) -> Option<&Action> {
+        match self {
+            Self::Edit(edit) => edit.action.as_ref(),
+            Self::Request(request) => request.action.as_ref(),
+        }
+    }
+
     /// The id of the admin token with which the proposal was requested, if any.
     fn token_id(&self) -> Option<&str> {
-        let action = match self {
-            Self::Edit(edit) => &edit.action,
-            Self::Request(request) => &request.action,
-        };
-        action.as_ref().map(|action| action.token_id.as_str()).filter(|id| !id.is_empty())
+        self.action().map(|action| action.token_id.as_str()).filter(|id| !id.is_empty())
     }
 }
 

@@ -7,6 +7,7 @@
 mod controllers;
 mod past;
 mod records;
+mod retention;
 mod sinks;
 mod unconfirmed;
 
@@ -21,19 +22,20 @@ use model::{
 };
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::records::HistoryKey;
+use self::retention::{Pool, Pools};
 pub use self::{
     past::{Difference, Past},
     unconfirmed::Unconfirmed,
 };
+pub(crate) use self::{records::HistoryKey, retention::PER_ROLE_LEVEL};
 
 /// How many changes of the config can be undone. As many revisions by controllers are kept besides.
 pub const CHANGES_MAX: usize = 1_000;
 /// Maximum total size of old versions, in bytes. The newest change can always be undone.
 const OLD_BYTES_MAX: u64 = 64 << 20;
-/// How many events are kept at most, besides those of controllers and of changes that can be undone.
+/// How many events of one role are kept, besides those of changes that can be undone.
 pub const EVENTS_MAX: u64 = 10_000;
-/// Maximum total size of events, in bytes. The newest [`CHANGES_MAX`] events are always kept.
+/// Maximum size of one role's events, in bytes. The newest [`CHANGES_MAX`] events are always kept.
 const EVENT_BYTES_MAX: u64 = 32 << 20;
 /// The memory overhead of an old version or of an object in an event, besides its texts, in bytes.
 const OVERHEAD_BYTES: u64 = 100;
@@ -51,8 +53,7 @@ pub struct History {
     changes: OrdMap<Revision, u64>,
     /// The size of the old versions of `changes`.
     bytes: u64,
-    /// The size of all events, except those of controllers.
-    event_bytes: u64,
+    pools: Pools,
     /// The revisions by controllers, which have limits of their own.
     by_controllers: controllers::Revisions,
 }
@@ -92,6 +93,8 @@ pub(crate) struct Applied<'a> {
     pub(crate) at_ms: u64,
     pub(crate) author: &'a str,
     pub(crate) action: Option<&'a Action>,
+    /// The feature level of the cluster.
+    pub(crate) level: u32,
 }
 
 impl History {
@@ -102,7 +105,7 @@ impl History {
 
     /// The approximate size of the history.
     pub(crate) fn bytes(&self) -> u64 {
-        self.bytes + self.event_bytes + self.by_controllers.bytes()
+        self.bytes + self.pools.bytes() + self.by_controllers.bytes()
     }
 
     /// All events, the newest first.
@@ -194,24 +197,12 @@ impl History {
             objects_total,
             revision,
         };
+        let pool = if applied.level >= PER_ROLE_LEVEL { Pool::Role(event.action.role) } else { Pool::All };
         self.insert_event(event);
         touched.push(HistoryKey::Event(number));
         self.drop_changes(touched);
         self.drop_controller_revisions(touched);
-        self.drop_excess_events(number, touched);
-    }
-
-    /// Drops the oldest events until the others are within the limits.
-    fn drop_excess_events(&mut self, newest_event: u64, touched: &mut Vec<HistoryKey>) {
-        let count_max = EVENTS_MAX + (self.changes.len() + self.by_controllers.count()) as u64;
-        let mut from = 0_u64;
-        while (self.events.len() as u64 > count_max || self.event_bytes > EVENT_BYTES_MAX)
-            && let Some(oldest) = self.events.range(from..).next().map(|(number, _)| *number)
-            && oldest + CHANGES_MAX as u64 <= newest_event
-        {
-            self.drop_event(oldest, touched);
-            from = oldest + 1;
-        }
+        self.drop_excess_events(pool, touched);
     }
 
     fn insert_event(&mut self, event: Event) {
@@ -220,7 +211,7 @@ impl History {
         }
         match event.revision.filter(|_| event.is_by_controller()) {
             Some(revision) => self.by_controllers.add(revision, event_size(&event)),
-            None => self.event_bytes += event_size(&event),
+            None => self.pools.insert(&event),
         }
         self.events.insert(event.number, Arc::new(event));
     }
@@ -274,7 +265,7 @@ impl History {
             self.event_of.remove(&revision);
         }
         if let Some(event) = self.events.remove(&number) {
-            self.event_bytes -= event_size(&event);
+            self.pools.remove(&event);
             touched.push(HistoryKey::Event(number));
         }
     }

@@ -8,7 +8,6 @@ use model::{
     cluster::ClusterChange,
     event::{Action, Event},
 };
-use raft::EVENTS_MAX;
 
 use super::history::{self, Filter};
 use crate::{
@@ -19,11 +18,13 @@ use crate::{
 
 endpoints!(list, refused);
 
+/// The maximum of the parameter `limit`. It covers the events of all roles.
+const LIMIT_MAX: usize = 100_000;
 /// Time limit for writing the audit record of a read-only action.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 
 async fn list(node: Arc<Node>, call: Call<ListAuditEvents>) -> Answer<AuditReport> {
-    let filter = Filter::new(&call.parameters.filter, usize::try_from(EVENTS_MAX).unwrap_or(usize::MAX))?;
+    let filter = Filter::new(&call.parameters.filter, LIMIT_MAX)?;
     let past = history::past(&node, &call).await?;
     let events = past.history.events().filter(|event| filter.has(event.at_ms, &event.author));
     let items = events.take(filter.limit).map(|event| Event::clone(event)).collect();
@@ -32,7 +33,7 @@ async fn list(node: Arc<Node>, call: Call<ListAuditEvents>) -> Answer<AuditRepor
 
 /// Asks all nodes for the attempts that they have refused.
 async fn refused(node: Arc<Node>, call: Call<ListRefusals>) -> Answer<RefusalReport> {
-    let filter = Filter::new(&call.parameters.filter, usize::try_from(EVENTS_MAX).unwrap_or(usize::MAX))?;
+    let filter = Filter::new(&call.parameters.filter, LIMIT_MAX)?;
     let member = &*node.member()?;
     let Answers { answers, silent } = member.ask(&GetRefusals).await;
     let attempts = answers.into_iter().flat_map(|(id, attempts)| {

@@ -2,7 +2,7 @@
 
 use model::{
     Change, Code, Config, Kind, NodeId, Op, Revision,
-    cluster::{Cluster, ClusterChange, ConfigFreeze},
+    cluster::{Cluster, ClusterChange, ConfigFreeze, Role},
     feature::FeatureLevel,
 };
 
@@ -13,7 +13,7 @@ use crate::{
     runtime::now_ms,
     state::{
         State,
-        history::{Past, Unconfirmed},
+        history::{PER_ROLE_LEVEL, Past, Unconfirmed},
         outcomes,
         types::{Command, Link, Request},
         waiting::PendingConfirmation,
@@ -101,6 +101,7 @@ pub(super) fn check(
                 continue;
             }
         };
+        let feature_level = feature_level.max(expected.audit_level(&job.proposal, levels));
         // It is not known yet whether the new node supports a higher level. The caller retries.
         if admits_node && feature_level.level > cluster.feature_level.level {
             drop(job.answer.send(Err(ForwardError::NotReady)));
@@ -225,6 +226,20 @@ impl ProjectedState<'_> {
                 Ok((level, self.check_edit(edit)?))
             }
         }
+    }
+
+    /// Returns the level that keeps a proposal from displacing the audit records of admins. A
+    /// higher level prevents a downgrade, so it is only used when these records are at risk.
+    fn audit_level(&self, proposal: &Proposal, levels: &Levels) -> FeatureLevel {
+        let is_by_lower_role = proposal.action().is_some_and(|action| action.role != Some(Role::Admin));
+        let level = FeatureLevel::from_number(PER_ROLE_LEVEL.into());
+        if is_by_lower_role
+            && self.past.history.is_nearly_full()
+            && levels.check(&level, self.cluster).is_ok()
+        {
+            return level;
+        }
+        FeatureLevel::default()
     }
 
     /// Returns the config with the edit applied.

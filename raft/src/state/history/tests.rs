@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use model::{Change, Outcome, document, event::Tool};
+use model::{Change, Outcome, cluster::Role, document, event::Tool};
 use serde_json::json;
 
 use super::*;
@@ -51,7 +51,7 @@ impl Log {
         let outcome = self.config.apply(&Change { base: before.revision, ops: ops.clone() });
         if let Outcome::Applied(_) = outcome {
             let action = Action::of_cluster("PUT", String::new());
-            let applied = Applied { at_ms: 1, author, action: Some(&action) };
+            let applied = Applied { at_ms: 1, level: 1, author, action: Some(&action) };
             self.history.add_change(&applied, &ops, (&before, &self.config), &mut self.touched);
         }
         self.config.revision
@@ -200,7 +200,7 @@ fn old_changes_and_events_are_dropped_and_the_records_follow() {
     assert_eq!(store, records(&log.history), "the store has the same records as the memory");
     // Events without old versions push out the events of dropped changes, but no others.
     let action = Action::of_cluster("GET", String::new());
-    let applied = Applied { at_ms: 1, author: "ana", action: Some(&action) };
+    let applied = Applied { at_ms: 1, level: 1, author: "ana", action: Some(&action) };
     for _ in 0..EVENTS_MAX {
         log.history.add_event(&applied, (Vec::new(), 0), None, &mut log.touched);
     }
@@ -221,14 +221,14 @@ fn old_changes_and_events_are_dropped_and_the_records_follow() {
 fn large_events_are_dropped_early_unless_their_change_can_be_undone() {
     let mut log = Log::default();
     let undoable = log.change(vec![put(Kind::Upstream, "a", 1)]);
-    let applied = Applied { at_ms: 1, author: "ana", action: None };
+    let applied = Applied { at_ms: 1, level: 1, author: "ana", action: None };
     let objects = vec![Subject::object(Kind::Key, &name(&"k".repeat(100))); OBJECTS_MAX];
     for _ in 0..2_000 {
         log.history.add_event(&applied, (objects.clone(), OBJECTS_MAX), None, &mut log.touched);
     }
-    assert!((EVENT_BYTES_MAX / 2..=EVENT_BYTES_MAX).contains(&log.history.event_bytes));
+    assert!((EVENT_BYTES_MAX / 2..=EVENT_BYTES_MAX).contains(&log.history.pools.bytes()));
     assert!(log.history.event_of(undoable).is_some() && !log.history.events.contains_key(&2));
-    assert_eq!(log.history.events().map(|event| event_size(event)).sum::<u64>(), log.history.event_bytes);
+    assert_eq!(log.history.events().map(|event| event_size(event)).sum::<u64>(), log.history.pools.bytes());
 }
 
 #[test]
@@ -251,7 +251,7 @@ fn large_old_versions_are_dropped_early_but_never_the_newest() {
 #[test]
 fn changes_by_the_cluster_itself_are_recorded_only_if_they_can_be_undone() {
     let mut history = History::default();
-    let applied = Applied { at_ms: 1, author: "expiry", action: None };
+    let applied = Applied { at_ms: 1, level: 1, author: "expiry", action: None };
     let mut after = Config::default();
     for (op, events) in [(put(Kind::Key, "k1", 1), 0), (put(Kind::Upstream, "a", 1), 1)] {
         let before = after.clone();
@@ -337,4 +337,30 @@ fn only_the_revisions_of_controllers_keep_a_base_valid() {
     assert_eq!(log.history.oldest_base(issued), issued);
     let generated = log.generate(3);
     assert_eq!(log.history.oldest_base(generated), issued);
+}
+
+#[test]
+fn from_its_feature_level_on_a_role_displaces_only_its_own_events() {
+    let add = |history: &mut History, role: Option<Role>, level: u32, message_bytes: usize| {
+        let action = Action { role, ..Action::of_cluster("PUT", "x".repeat(message_bytes)) };
+        let applied = Applied { at_ms: 1, level, author: "ana", action: Some(&action) };
+        history.add_event(&applied, (Vec::new(), 0), None, &mut Vec::new());
+    };
+
+    for level in [1, PER_ROLE_LEVEL] {
+        // The events of the operator exceed the limit in bytes.
+        for (role, message_bytes) in
+            [(None, 0), (Some(Role::Registrar), 0), (Some(Role::Viewer), 0), (Some(Role::Operator), 4_000)]
+        {
+            let mut history = History::default();
+            add(&mut history, Some(Role::Admin), level, 0);
+            for _ in 0..=EVENTS_MAX {
+                add(&mut history, role, level, message_bytes);
+            }
+            add(&mut history, Some(Role::Admin), level, 0);
+
+            assert_eq!(history.events.contains_key(&1), level == PER_ROLE_LEVEL, "{role:?}");
+            assert!(!history.events.contains_key(&2), "{role:?}");
+        }
+    }
 }

@@ -9,7 +9,7 @@ use model::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{History, HistoryKey, event_size};
+use super::{History, HistoryKey};
 use crate::state::types::Request;
 
 /// A change of the config that the cluster may still revert.
@@ -112,7 +112,7 @@ impl History {
         {
             let report = report_in(request).cloned();
             let mut event = Event::clone(event);
-            self.event_bytes -= event_size(&event);
+            self.pools.remove(&event);
             event.action.guard =
                 Some(Box::new(report.unwrap_or_else(|| by_person(&request.author, open.revision))));
             touched.push(HistoryKey::Event(event.number));

@@ -224,3 +224,27 @@ async fn a_removal_is_checked_against_an_earlier_one_whose_caller_gave_up() {
     assert!(matches!(last, Err(ForwardError::NotReady | ForwardError::Failed(_))), "{last:?}");
     group.net.close();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_flood_of_a_registrar_raises_the_feature_level_before_it_displaces_audit_records() {
+    seed(0);
+    let group = Group::new(Settings::default());
+    group.form().await;
+    let leader = group.running().remove(0).1.consensus;
+    let record = |role| {
+        let action = Some(Action { role: Some(role), ..Action::of_cluster("", String::new()) });
+        let request = Request { action, ..cluster_request(ClusterChange::Record) };
+        leader.proposer().request(request, Conditions::default(), LONG)
+    };
+
+    record(Role::Admin).await.unwrap();
+    record(Role::Registrar).await.unwrap();
+    assert_eq!(leader.cluster().borrow().feature_level.level, 1);
+
+    for _ in 0..=crate::EVENTS_MAX / 200 {
+        futures::future::try_join_all((0..200).map(|_| record(Role::Registrar))).await.unwrap();
+    }
+    assert_eq!(leader.cluster().borrow().feature_level.level, 2);
+    assert!(leader.past().history.events().any(|event| event.action.role == Some(Role::Admin)));
+    group.net.close();
+}
