@@ -19,6 +19,7 @@ mod references;
 mod registry;
 mod replaced;
 mod requirement;
+mod roles;
 mod route;
 mod target;
 mod tcp_route;
@@ -33,6 +34,7 @@ pub use self::floating_ip::{floating_ips_of_members, member_addresses};
 pub use self::ownership::ownership;
 pub(crate) use self::references::references_of;
 pub use self::references::{outside_references, upstreams_only_for_sinks};
+pub use self::roles::{NeedsAdmin, operator_edit, target_change};
 pub use self::text::{PROTECTED_HEADERS, REGEX_LEVELS_MAX, regex_error};
 pub use crate::violation::VIOLATIONS_MAX;
 use crate::{

@@ -258,6 +258,7 @@ impl Node {
             installed: *self.installed.borrow(),
             certificate_expires_at_ms: member.map_or(0, |member| member.identity.certificate_expires_at_ms()),
             ca: member.map(|member| identity::ca_fingerprint(&member.identity.ca_pem())).unwrap_or_default(),
+            admin_certificate: self.settings.admin_certificate.clone(),
             policy_types: self.catalog.iter().map(|kind| kind.name).collect::<Vec<_>>().join(" "),
         }
     }

@@ -4,43 +4,63 @@ use std::{collections::BTreeSet, sync::OnceLock};
 
 use gateway::Catalog;
 use model::{
-    Change, Config, PolicyCatalog, Violation,
+    Change, Config, Name, Op, PolicyCatalog, Violation,
+    check::NeedsAdmin,
     cluster::ClusterChange,
     feature::{FEATURE_LEVEL, FeatureLevel, supported_level},
     schema::Marks,
 };
 use raft::{Admission, Command};
 
+use super::member::Membership;
+
 /// The changed config, or the violations of the change.
 type CheckResult = Result<Config, Vec<Violation>>;
 
-/// Checks changes on the leader by the rules of the model and the data plane. The marks are
-/// generated for the first change, so that they don't delay the start.
-pub(crate) struct Checks(Catalog, OnceLock<Marks>);
+/// Checks changes on the leader by the rules of the model and the data plane.
+pub(crate) struct Checks {
+    catalog: Catalog,
+    /// Generated for the first change, so that they don't delay the start.
+    marks: OnceLock<Marks>,
+    member: Membership,
+    /// The setting of this node.
+    admin_certificate: Option<Name>,
+}
 
 impl Checks {
-    pub(crate) fn new(catalog: Catalog) -> Self {
-        Self(catalog, OnceLock::new())
+    pub(crate) fn new(catalog: Catalog, member: Membership, admin_certificate: Option<Name>) -> Self {
+        Self { catalog, marks: OnceLock::new(), member, admin_certificate }
+    }
+
+    /// Returns the `admin_certificate` of this node, and those that other members have announced.
+    fn admin_certificates(&self) -> Vec<Name> {
+        let peers = self.member.get().map(|member| member.gossip.peers()).unwrap_or_default();
+        let announced = peers.into_iter().filter_map(|peer| peer.facts?.admin_certificate);
+        announced.chain(self.admin_certificate.clone()).collect()
     }
 }
 
 impl Admission for Checks {
     fn check(&self, config: &Config, change: &Change) -> CheckResult {
-        check_with(config, change, |after| find_violations(&self.0, config, after, change))
+        check_with(config, change, |after| find_violations(&self.catalog, config, after, change))
     }
 
     fn recheck(&self, config: &Config, change: &Change) -> CheckResult {
-        check_model(&self.0, config, change)
+        check_model(&self.catalog, config, change)
     }
 
     fn catalog(&self) -> &dyn PolicyCatalog {
-        &self.0
+        &self.catalog
+    }
+
+    fn authorize_operator(&self, before: &Config, after: &Config, ops: &[Op]) -> Result<(), NeedsAdmin> {
+        model::check::operator_edit(before, after, ops, &self.admin_certificates(), &self.catalog)
     }
 
     fn feature_level(&self, command: &Command) -> FeatureLevel {
         match command {
             Command::Change(change) => {
-                self.1.get_or_init(|| Marks::new(&self.0.schemas())).feature_level(&change.ops)
+                self.marks.get_or_init(|| Marks::new(&self.catalog.schemas())).feature_level(&change.ops)
             }
             Command::Cluster(change) => cluster_change_level(change),
             Command::Usage(_) => FeatureLevel::first_release(),
@@ -148,7 +168,7 @@ fn find_violations(catalog: &Catalog, config: &Config, after: &Config, change: &
 
 #[cfg(test)]
 mod tests {
-    use model::{Kind, Name, Op, Revision, document};
+    use model::{Kind, Revision, document};
     use serde_json::json;
 
     use super::*;
@@ -187,7 +207,7 @@ mod tests {
 
     #[test]
     fn on_partition_needs_level_2_only_for_local_on_a_quota() {
-        let checks = Checks::new(policies::standard());
+        let checks = Checks::new(policies::standard(), Membership::default(), None);
         let level = |spec: serde_json::Value| checks.feature_level(&Command::Change(put_policy(&spec))).level;
         assert_eq!(limits("local").map(level), [1, 1, 2]);
         assert_eq!(limits("deny").map(level), [1, 1, 1]);

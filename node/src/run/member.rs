@@ -160,7 +160,8 @@ async fn start_member(
         ..raft::Settings::default()
     };
     let (who, members) = (identity.raft_identity(node.advertised()), (*identity.members).clone());
-    let checks = Arc::new(Checks::new(node.catalog.clone()));
+    let admin_certificate = node.settings.admin_certificate.clone();
+    let checks = Arc::new(Checks::new(node.catalog.clone(), node.member.clone(), admin_certificate));
     let consensus = Consensus::start(storage, who, &tls, members, checks, settings).await?;
     consensus.follow_installed(node.installed.clone());
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use model::{
-    Change, Config, Kind, Name, Op, PolicyCatalog, Revision, Violation, event::Action, feature::FeatureLevel,
-    policy::NoPolicyTypes, rollout::Guard,
+    Change, Config, Kind, Name, Op, PolicyCatalog, Revision, Violation, check::NeedsAdmin, event::Action,
+    feature::FeatureLevel, policy::NoPolicyTypes, rollout::Guard,
 };
 
 use crate::state::types::Command;
@@ -27,6 +27,14 @@ pub trait Admission: Send + Sync + 'static {
     /// Returns the policy types of this node.
     fn catalog(&self) -> &dyn PolicyCatalog {
         &NoPolicyTypes
+    }
+
+    /// Checks that an operator may make the operations that lead from `before` to `after`.
+    ///
+    /// # Errors
+    /// Fails if an operation needs the role admin.
+    fn authorize_operator(&self, _before: &Config, _after: &Config, _ops: &[Op]) -> Result<(), NeedsAdmin> {
+        Ok(())
     }
 
     /// Returns the feature level needed to read `command`. The leader writes it into the log entry,

@@ -76,7 +76,14 @@ fn there_is_no_default_token_and_no_open_admin() {
 
 #[test]
 fn each_role_has_exactly_its_permissions_on_every_node() {
-    let cluster = Cluster::form(3);
+    let mut cluster = Cluster::form(3);
+    // Only a follower has the setting, so the leader must learn of it.
+    let follower = cluster.others(cluster.leader())[0];
+    let follower = &mut cluster.nodes[follower];
+    follower.kill();
+    follower.environment.insert("PHALANX_ADMIN_CERTIFICATE".to_owned(), "console".to_owned());
+    follower.start();
+
     let ca = cluster.formed["ca_certificate"].as_str().unwrap();
     let admin = Client { ca, token: cluster.formed["admin_token"].as_str() };
     let token = |role: &str| {
@@ -127,6 +134,8 @@ fn each_role_has_exactly_its_permissions_on_every_node() {
     let refused = clients[0].send(cluster.nodes[0].admin_tls, "GET", "/v1/cluster", &Value::Null).unwrap();
     assert_eq!(refused.header("www-authenticate"), Some("Bearer realm=\"phalanx\""));
     assert_eq!(refused.json()["code"], "unauthenticated");
+    only_admins_change_audit_sinks(&cluster, &clients[3], &clients[4]);
+    only_admins_change_the_admin_certificate(&cluster, &clients[3], &clients[4]);
     // A deleted token is no longer valid.
     let id = viewer["id"].as_str().unwrap();
     let deleted =
@@ -137,6 +146,41 @@ fn each_role_has_exactly_its_permissions_on_every_node() {
             (clients[2].status(node.admin_tls, "GET", "/v1/routes", &Value::Null) == 401).then_some(())
         });
     }
+}
+
+fn only_admins_change_audit_sinks(cluster: &Cluster, operator: &Client<'_>, admin: &Client<'_>) {
+    let document = json!({
+        "version": 1,
+        "upstreams": {"siem": {"targets": [{"address": "127.0.0.1:9"}]}},
+        "sinks": {"siem": {"type": "syslog", "upstream": "siem", "audit": true}},
+    });
+    let apply = json!({"document": document.to_string()});
+    let first = cluster.nodes[0].admin_tls;
+    let applied = admin.send(first, "POST", "/v1/apply?wait=all", &apply).expect("the node responds").json();
+    assert_eq!(operator.status(first, "POST", "/v1/apply", &apply), 200, "this changes nothing");
+
+    for node in &cluster.nodes {
+        for (method, target, body) in [
+            ("DELETE", "/v1/sinks/siem", Value::Null),
+            ("POST", "/v1/apply", json!({"document": "version: 1", "prune": true})),
+            ("POST", "/v1/revert", json!({"revision": applied["revision"]})),
+            ("PUT", "/v1/upstreams/siem", json!({"targets": [{"address": "127.0.0.1:10"}]})),
+            ("POST", "/v1/upstreams/siem/drain", json!({"target": "127.0.0.1:9"})),
+        ] {
+            assert_eq!(operator.status(node.admin_tls, method, target, &body), 403, "{method} {target}");
+        }
+    }
+    assert_eq!(admin.status(first, "DELETE", "/v1/sinks/siem", &Value::Null), 200);
+}
+
+fn only_admins_change_the_admin_certificate(cluster: &Cluster, operator: &Client<'_>, admin: &Client<'_>) {
+    let upload = |client: &Client<'_>| {
+        let new = rcgen::generate_simple_self_signed(["gw.test".to_owned()]).expect("a certificate");
+        let spec = json!({"chain": new.cert.pem(), "key": new.signing_key.serialize_pem()});
+        client.status(cluster.nodes[0].admin_tls, "PUT", "/v1/certificates/console", &spec)
+    };
+    assert_eq!(upload(admin), 200);
+    until("the leader knows the follower's setting", || (upload(operator) == 403).then_some(()));
 }
 
 #[test]

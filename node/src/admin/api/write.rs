@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use gateway::Gateway;
 use http::{HeaderMap, StatusCode, header};
 use model::{
-    Kind, Name, NodeId, Op, Outcome, Policy, Revision, Violation,
+    Code, Kind, Name, NodeId, Op, Outcome, Policy, Revision, Violation,
     api::{CommonParameters, WaitFor, WriteResult},
     cluster::Role,
     event::{self, Action},
@@ -26,6 +26,7 @@ use crate::{
     cluster::member::Member,
     node::{
         Node,
+        refusals::RefusalReason,
         wait::{self, Goal},
     },
     tasks::rotation,
@@ -226,6 +227,9 @@ async fn propose(
         Ok(outcome) => outcome,
         Err(error) => {
             tracing::info!(target: "audit", author, token_id = call.caller.token_id, ?what, %error, "refused");
+            if error.code() == Code::Denied {
+                node.refusals.add(RefusalReason::RoleTooLow, Some(author), call.action.clone());
+            }
             return Err(match (&error, base) {
                 (Error::Conflict { current, .. }, Some(base)) if conditional => {
                     let since = history::describe_since(member, base, *current).await;

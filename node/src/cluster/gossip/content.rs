@@ -25,8 +25,16 @@ use model::NodeId;
 use super::{address::virtual_address, seal::Drop};
 
 /// The keys of the facts that chitchat stores for each member.
-pub const FACTS: [&str; 7] =
-    ["phase", "version", "applied", "installed", "certificate_expires_at_ms", "ca", "policy_types"];
+pub const FACTS: [&str; 8] = [
+    "phase",
+    "version",
+    "applied",
+    "installed",
+    "certificate_expires_at_ms",
+    "ca",
+    "admin_certificate",
+    "policy_types",
+];
 /// The longest value of a fact, in bytes.
 pub(crate) const FACT_BYTES_MAX: usize = 1024;
 /// The maximum decompressed size of the facts in a message. An honest member sends only its own

@@ -11,7 +11,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use chitchat::{ChitchatConfig, ChitchatHandle, FailureDetectorConfig, NodeState, spawn_chitchat};
-use model::{NodeId, Revision};
+use model::{Name, NodeId, Revision};
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::MissedTickBehavior};
 
@@ -41,6 +41,8 @@ pub(crate) struct Facts {
     pub(crate) certificate_expires_at_ms: u64,
     /// The CA that signed the node's certificate: see [`identity::ca_fingerprint`].
     pub(crate) ca: String,
+    /// The node's setting `admin_certificate`. Only admins may change that certificate.
+    pub(crate) admin_certificate: Option<Name>,
     /// The policy types of the node's build, separated by spaces. Empty if they are unknown.
     pub(crate) policy_types: String,
 }
@@ -148,6 +150,7 @@ fn write(facts: &Facts) -> Vec<(String, String)> {
         facts.installed.to_string(),
         facts.certificate_expires_at_ms.to_string(),
         facts.ca.clone(),
+        facts.admin_certificate.as_ref().map(ToString::to_string).unwrap_or_default(),
         if facts.policy_types.len() <= FACT_BYTES_MAX { facts.policy_types.clone() } else { String::new() },
     ];
     FACTS.iter().map(ToString::to_string).zip(values).collect()
@@ -164,6 +167,7 @@ fn read(state: &NodeState) -> Option<Facts> {
         installed: Revision(number("installed")),
         certificate_expires_at_ms: number("certificate_expires_at_ms"),
         ca: text("ca"),
+        admin_certificate: state.get("admin_certificate").and_then(|name| Name::new(name).ok()),
         policy_types: text("policy_types"),
     })
 }

@@ -101,6 +101,10 @@ pub(super) fn check(
                 continue;
             }
         };
+        if let Err(error) = expected.check_role(&job.proposal, &after) {
+            refused.push((job, error));
+            continue;
+        }
         let feature_level = feature_level.max(expected.audit_level(&job.proposal, levels));
         // It is not known yet whether the new node supports a higher level. The caller retries.
         if admits_node && feature_level.level > cluster.feature_level.level {
@@ -173,6 +177,24 @@ impl ProjectedState<'_> {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Fails if the proposal needs the role admin, and its sender has a lower one. That depends on
+    /// the config, which the sender's node may not know yet.
+    fn check_role(&self, proposal: &Proposal, after: &Config) -> Result<(), Error> {
+        let role = proposal.action().and_then(|action| action.role);
+        let Some(role) = role.filter(|role| *role < Role::Admin) else { return Ok(()) };
+
+        let checked = match proposal {
+            Proposal::Edit(edit) => {
+                catch_panic(|| self.admission.authorize_operator(&self.config, after, &edit.ops))?
+            }
+            Proposal::Request(request) => match &request.command {
+                Command::Cluster(change) => model::check::target_change(&self.config, change, role),
+                _ => Ok(()),
+            },
+        };
+        checked.map_err(|error| Error::Refused { code: Code::Denied, reason: error.to_string() })
     }
 
     /// False if the job removes a node that the quorum needs after all earlier removals.
