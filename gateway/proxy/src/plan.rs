@@ -9,6 +9,7 @@ mod combinations;
 pub(crate) mod compose;
 pub(crate) mod explain;
 mod idle_caches;
+mod idle_policies;
 pub(crate) mod install;
 mod known_keys;
 mod lost_hosts;

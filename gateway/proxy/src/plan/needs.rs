@@ -1,7 +1,7 @@
 //! Finds policies and expressions that need something which their route does not provide. See
 //! ADR 0131.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{cell::LazyCell, collections::BTreeSet, sync::Arc};
 
 use gateway_core::support::violations::Violations;
 use model::{Kind, Name, Op, Route, Upstream, upstream::Protocol};
@@ -35,19 +35,31 @@ pub(super) fn missing_facts(affected: &Affected<'_>, plan: &Plan) -> Vec<String>
     let is_installed = plan.config.routes.ptr_eq(&config.routes)
         && plan.config.policies.ptr_eq(&config.policies)
         && plan.config.requirements.ptr_eq(&config.requirements);
+    let authenticates = |own: &Name| affected.kinds.enforcing_stage(own) == Some(Stage::Authenticate);
+    let on_authenticated_routes = LazyCell::new(|| {
+        let mut policies = BTreeSet::<&Name>::new();
+        for entry in config.routes.values() {
+            if config.all_policies_of(&entry.spec).any(authenticates) {
+                policies.extend(config.all_policies_of(&entry.spec));
+            }
+        }
+        policies
+    });
+
     for &(name, entry) in &affected.routes {
         let compile =
             || CompiledRoute::compile(name, entry, &config.requirements, &affected.kinds).ok().map(Arc::new);
         let installed = plan.routes.get(name).filter(|_| is_installed).cloned();
         let Some(route) = installed.or_else(compile) else { continue };
-        let authenticates = |own: &Name| affected.kinds.enforcing_stage(own) == Some(Stage::Authenticate);
         let of_steps = route.steps().iter().flat_map(|step| &step.policies).map(|own| (own, None));
         for (own, position) in route.policies.iter().map(|own| (own, Some(own))).chain(of_steps) {
             let Some(policy) = affected.policy(own) else { continue };
             let Declaration { needs, variables, .. } = policy.declaration();
             let mut needs = needs.clone();
             // A public route may share a policy whose overrides are meant for other routes.
-            if policy.has_variants() && route.policies.iter().any(authenticates) {
+            if policy.has_variants()
+                && (route.policies.iter().any(authenticates) || !on_authenticated_routes.contains(own))
+            {
                 needs.push(CallerFact::Groups);
             }
             let problem = find_missing(affected, &entry.spec, position, &needs, variables);

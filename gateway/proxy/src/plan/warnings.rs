@@ -15,8 +15,8 @@ use model::{Config, Kind, Name, Op, Requirement, Route};
 use policy::{Operations, Stage};
 
 use crate::plan::{
-    Matched, Plan, affected::Affected, cancelled_fields, combinations, idle_caches, needs, outranked,
-    required::bypasses, route::PolicyKinds, shared_keys, shared_limits,
+    Matched, Plan, affected::Affected, cancelled_fields, combinations, idle_caches, idle_policies, needs,
+    outranked, required::bypasses, route::PolicyKinds, shared_keys, shared_limits,
 };
 
 /// At most this many routes are examined for each policy.
@@ -38,6 +38,7 @@ impl Plan {
         warnings.extend(shared_limits::warnings(&affected, &changed).into_iter().take(ROUTES_MAX));
         warnings.extend(super::certificates::wider_routes(&affected).into_iter().take(ROUTES_MAX));
         let routed = LazyCell::new(|| self.with_routes_of(after));
+        warnings.extend(idle_policies::warnings(&affected, || &*routed).into_iter().take(ROUTES_MAX));
         // Only a policy that changes messages can offer operations.
         let transforms =
             |name: &&Name| affected.kinds.get(name).is_some_and(|kind| kind.stage == Stage::Transform);
@@ -215,7 +216,13 @@ impl Plan {
     }
 
     /// Returns the route for a request without a query and without TLS.
-    fn route_for(&self, host: &str, method: &Method, path: &str, headers: &HeaderMap) -> Option<Matched<'_>> {
+    pub(super) fn route_for(
+        &self,
+        host: &str,
+        method: &Method,
+        path: &str,
+        headers: &HeaderMap,
+    ) -> Option<Matched<'_>> {
         let head = Head { method, host, path, query: None, headers, arrival: Arrival::PLAIN };
         self.route(&head)?.with_exemptions(host, path).ok()
     }

@@ -157,7 +157,7 @@ fn a_policy_that_lacks_a_fact_causes_a_warning() {
         (&["keys", "per-subject"], "policy per-subject needs `caller.subject`"),
         (&["people", "slots"], "policy slots needs `caller.groups`"),
         (&["people", "tiers"], "policy tiers needs `caller.groups`"),
-        (&["tiers"], ""),
+        (&["tiers"], "policy tiers needs `caller.groups`"),
         (&["keys", "readers"], "policy readers needs `caller.scopes`"),
         (&["keys", "tier"], "policy tier needs `caller.claims`"),
         (&["keys", "tag"], "policy tag needs `caller.client`"),
@@ -167,6 +167,13 @@ fn a_policy_that_lacks_a_fact_causes_a_warning() {
     ] {
         assert_says(&config, &change(&config, &route(policies, "h1")), expected);
     }
+}
+
+#[test]
+fn a_public_route_may_share_a_policy_whose_overrides_apply_on_another_route() {
+    let private = json!({"hosts": ["a.example"], "policies": ["keys", "tiers"], "upstream": "h2"});
+    let config = config(&[json!({"routes": {"private": private}})]);
+    assert_says(&config, &change(&config, &route(&["tiers"], "h1")), "");
 }
 
 #[test]
