@@ -2,6 +2,9 @@
 
 use std::{fmt, net::IpAddr, str::FromStr};
 
+/// The length of the prefix of IPv4-mapped IPv6 addresses (RFC 4291, section 2.5.5.2).
+const MAPPED_PREFIX_BITS: u8 = 96;
+
 /// An IP address range. A single address is a range of one address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cidr {
@@ -49,7 +52,15 @@ impl FromStr for Cidr {
         let address: IpAddr = address.parse().map_err(|_| bad())?;
         let bits_max = if address.is_ipv4() { 32 } else { 128 };
         let bits = bits.map_or(Ok(bits_max), str::parse).map_err(|_| bad())?;
-        if bits > bits_max { Err(bad()) } else { Ok(Self { address, bits }) }
+        if bits > bits_max {
+            return Err(bad());
+        }
+
+        // Servers log IPv4 clients as `::ffff:10.0.0.1`, but `contains` compares them as IPv4.
+        if address.to_canonical().is_ipv4() && bits >= MAPPED_PREFIX_BITS {
+            return Ok(Self { address: address.to_canonical(), bits: bits - MAPPED_PREFIX_BITS });
+        }
+        Ok(Self { address, bits })
     }
 }
 
@@ -69,6 +80,9 @@ mod tests {
             ("10.0.0.0/8", "10.255.0.1", true),
             ("10.0.0.0/8", "11.0.0.1", false),
             ("10.0.0.0/8", "::ffff:10.0.0.1", true),
+            ("::ffff:10.0.0.1", "10.0.0.1", true),
+            ("::ffff:10.0.0.0/104", "10.1.0.1", true),
+            ("::ffff:10.0.0.0/104", "11.0.0.1", false),
             ("10.0.0.1", "10.0.0.1", true),
             ("10.0.0.1", "10.0.0.2", false),
             ("0.0.0.0/0", "192.0.2.1", true),
