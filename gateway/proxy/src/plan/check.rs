@@ -66,14 +66,7 @@ pub fn check_applied(catalog: &Catalog, config: &Config, after: &Config, change:
                     }
                 }
             }
-            Kind::Route => {
-                let Some(entry) = after.routes.get(name) else { continue };
-                generated::check_headers(name, &entry.spec, &mut violations);
-                passed_canary::check(config, after, name, &mut violations);
-                if let Err(more) = install::compile_route(catalog, name, entry, after) {
-                    violations.extend(more);
-                }
-            }
+            Kind::Route => check_route(catalog, config, after, name, &mut violations),
             Kind::Registry => check_registry(after, name, &mut violations),
             Kind::TcpRoute => {
                 if let Some(entry) = after.tcp_routes.get(name) {
@@ -113,6 +106,15 @@ pub fn check_applied(catalog: &Catalog, config: &Config, after: &Config, change:
     violations.sort();
     violations.dedup();
     violations
+}
+
+fn check_route(catalog: &Catalog, before: &Config, after: &Config, name: &Name, violations: &mut Violations) {
+    let Some(entry) = after.routes.get(name) else { return };
+    generated::check_headers(name, &entry.spec, violations);
+    passed_canary::check(before, after, name, violations);
+    if let Err(more) = install::compile_route(catalog, name, entry, after) {
+        violations.extend(more);
+    }
 }
 
 fn check_registry(after: &Config, name: &Name, violations: &mut Violations) {
