@@ -60,9 +60,6 @@ routes:
   blog:
     hosts:
       - blog.example
-    match:
-      - path:
-          regex: "/.*"
     policies:
       - basic
       - only-login

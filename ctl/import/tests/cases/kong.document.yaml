@@ -1,5 +1,5 @@
 # Imported from kong.yml. To see the changes: gwctl plan -f FILE
-# - kong.yml:12: paths with `%2F` get 400. `raw_path: true` would forward them, but `//admin` could then bypass a route for `/admin` that sets or removes further request headers, or that needs the old gateway's checks. Set it when the host has no such route (routes invoices, billing, mutations)
+# - kong.yml:13: paths with `%2F` get 400. `raw_path: true` would forward them, but `//admin` could then bypass a route for `/admin` that sets or removes further request headers, or that needs the old gateway's checks. Set it when the host has no such route (routes invoices, mutations)
 # - kong.yml:23: `/reports/` gets 400 while `/reports` is closed, responds with an error or has a further policy, because targets may treat both alike. To forward it, add the match `exact: /reports/` to its route (routes mutations, mutations-2, reports)
 # - kong.yml:42: the consumer `Acme` is now `acme`, also in the header `X-Consumer-Username`
 # - kong.yml:1: unusual paths and forwarding headers are treated differently: see docs/recipes/migrate.md#encoded-paths-and-headers
@@ -146,11 +146,12 @@ routes:
       - api.example
     match:
       - path:
-          regex: "/billing(/.*)?"
+          prefix: /billing
     policies:
       - acl
       - billing-api-limit
       - credentials
+    raw_path: true
     request:
       headers:
         set:
@@ -160,7 +161,7 @@ routes:
           x-real-ip: "{request.address}"
       host: billing-backend
       path:
-        full: "/v2{request.params['1']}"
+        prefix: /v2
     upstream: billing-api
   # kong.yml:12
   # Keeps these paths from a route with fewer checks. `billing` took them before.

@@ -121,21 +121,19 @@ routes:
     hosts:
       - www.example
     https_redirect: true
-    match:
-      - path:
-          regex: "/.*"
     policies:
       - body-10m
     raw_path: true
     upstream: shop
   # nginx.conf:24
+  # `^?` only lowers the priority: the expression ranks like the prefix `/`.
   www.example-admin:
     hosts:
       - www.example
     https_redirect: true
     match:
       - path:
-          regex: "/admin.*"
+          regex: "^?/admin.*"
     policies:
       - ip
       - basic
@@ -144,13 +142,14 @@ routes:
     raw_path: true
     upstream: shop
   # nginx.conf:23
+  # `^?` only lowers the priority: the expression ranks like the prefix `/`.
   www.example-api:
     hosts:
       - www.example
     https_redirect: true
     match:
       - path:
-          regex: "/api/(.*)"
+          regex: "^?/api/(.*)"
     policies:
       - body-10m
     request:
@@ -201,7 +200,7 @@ routes:
     https_redirect: true
     match:
       - path:
-          regex: "^.*/\\.git.*"
+          regex: "^^^^.*/\\.git.*"
     respond:
       status: 403
   # nginx.conf:40
@@ -252,7 +251,7 @@ routes:
     https_redirect: true
     match:
       - path:
-          regex: "^^^.*\\.php"
+          regex: "^^^^^.*\\.php$"
     policies:
       - body-10m
     respond:

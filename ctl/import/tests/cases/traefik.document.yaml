@@ -100,9 +100,7 @@ routes:
     hosts:
       - api.example
     match:
-      - path:
-          regex: "/.*"
-        scheme: https
+      - scheme: https
     request:
       headers:
         set:
