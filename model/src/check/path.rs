@@ -74,6 +74,11 @@ pub(super) fn check_rewrite(
             let location = format!("{location}.full");
             violations.report(&location, check_path(&path, route.raw_path));
             violations.report(&location, check_placeholders(text, route));
+            if !route.raw_path && inserts_whole_path(text) {
+                let message = "can't contain request.path, whose slashes would be encoded: write `prefix` \
+                               instead of `full`. The rest of the path and the query then follow";
+                violations.add(&location, message);
+            }
             if let Some(bad) = query.chars().find(|c| !c.is_ascii_graphic() || "#\"<>".contains(*c)) {
                 violations.add(location, format!("{text:?} contains {bad:?}, which must be percent-encoded"));
             }
@@ -95,6 +100,13 @@ pub(super) fn check_rewrite(
             }
         }
     }
+}
+
+/// True if a new path has the whole old path before its query.
+fn inserts_whole_path(text: &str) -> bool {
+    let (path, _) = template::split_query(text);
+    let path = path.replace(' ', "");
+    path.contains("{request.path}") || path.contains("{request.path+")
 }
 
 /// Refuses `$1`, `:id` and `*` in a new path, which other proxies replace with parts of the old path.

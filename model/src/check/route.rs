@@ -26,6 +26,9 @@ pub(super) fn check_labels(labels: &Labels, violations: &mut Violations) {
 pub(super) fn check(route: &Route, violations: &mut Violations) {
     for (at, host) in route.hosts.iter().enumerate() {
         violations.report(format!("hosts[{at}]"), text::check_host_pattern(host));
+        if host == "_" {
+            violations.add(format!("hosts[{at}]"), "is not a wildcard: a route without hosts takes all");
+        }
         if route.hosts[..at].contains(host) {
             violations.add(format!("hosts[{at}]"), format!("{host:?} occurs twice"));
         }
@@ -110,6 +113,9 @@ fn check_changes(
     let query = &request.query;
     let count = query.remove.len() + query.set.len() + query.add.len();
     violations.check_length(format!("{location}request.query"), count, CHANGES_MAX);
+    if query.remove.iter().any(|name| name.contains('*')) {
+        violations.add(format!("{location}request.query.remove"), "can't have a wildcard: list each name");
+    }
     if let Some(host) = &request.host {
         violations.report(format!("{location}request.host"), text::check_host_header(host));
     }
