@@ -23,6 +23,8 @@ const STEPS_MAX: usize = 2_000_000;
 const STEPS_PER_PATH: usize = 10;
 /// At most this many unchanged routes are tested for whether they still get any request.
 const UNCHANGED_MAX: usize = 100;
+/// What to do about a regex that seems to be meant as a prefix.
+const REGEX_END_ADVICE: &str = "append `.*` to take longer paths too, or `$` if the path ends here";
 
 /// Requests that a route does not get.
 #[derive(Debug, Clone)]
@@ -79,6 +81,7 @@ pub(super) fn find(plan: &Plan, policies: &Affected<'_>, selected: &BTreeSet<&Na
     found.extend(changed.iter().copied().flatten().filter_map(find_plain_regex));
     for claims in changed.into_iter().chain(unchanged.into_iter().take(UNCHANGED_MAX)) {
         if !reported.contains(&claims[0].route.name) {
+            found.extend(claims.iter().filter_map(|claim| search.find_open_subpath(claim)));
             found.extend(find_unreachable(plan, claims, selected));
         }
     }
@@ -164,6 +167,35 @@ impl Search<'_, '_> {
         found
     }
 
+    /// Reports a protected regex that ends with a word, such as `/v[0-9]+/admin`, if the paths below
+    /// it go to a route without its protection. In other proxies, it would match them too.
+    fn find_open_subpath(&self, claim: &Claim<'_>) -> Option<LostRequests> {
+        let Some(PathMatch::Regex(regex)) = &claim.spec.path else { return None };
+        let (_, last_segment) = regex.rsplit_once('/')?;
+        let ends_with_word =
+            last_segment.chars().all(|one| one.is_ascii_alphanumeric() || "-_(|)".contains(one));
+        if !claim.is_selected || !ends_with_word || !claim.may_protect() || find_plain_regex(claim).is_some()
+        {
+            return None;
+        }
+
+        claim.find_request(claim, claim.paths(), |head| {
+            let path = format!("{}/1", head.path);
+            let below = Head { path: &path, ..*head };
+            let winner = self.plan.matched(&below)?;
+            let name = &winner.route.name;
+            if claim.matches(&below) {
+                return None;
+            }
+
+            let intended = claim.matched().with_exemptions(below.host, below.path).ok()?;
+            let lost = find_lost(protections(self.policies, intended), &protections(self.policies, winner));
+            let policy = lost.first()?;
+            let what = format!("{claim} does not get {path}, and route {name} lacks policy {policy}");
+            Some(LostRequests::new(claim, what, REGEX_END_ADVICE))
+        })
+    }
+
     /// Returns `None` unless `rival` gets the request, and lacks a protection of `claim`.
     fn describe_loss(&self, claim: &Claim<'_>, rival: &Claim<'_>, head: &Head<'_>) -> Option<LostRequests> {
         let winner = self.plan.matched(head)?;
@@ -227,7 +259,7 @@ fn find_plain_regex(claim: &Claim<'_>) -> Option<LostRequests> {
     }
 
     let what = format!("{claim} does not get {path}/1, because a regex must match the whole path");
-    Some(LostRequests::new(claim, what, "append `.*` to take longer paths too, or `$` if the path ends here"))
+    Some(LostRequests::new(claim, what, REGEX_END_ADVICE))
 }
 
 /// Returns `GET api.example/admin`. Headers and the query are left out, because they can be secret.

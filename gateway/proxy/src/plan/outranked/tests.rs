@@ -1,6 +1,6 @@
 //! Tests of the warnings about requests that a route does not get.
 
-use model::{Config, document::Document};
+use model::{Config, Op, document::Document};
 use serde_json::{Value, json};
 
 use super::*;
@@ -23,15 +23,20 @@ fn route(words: &str) -> Value {
     route
 }
 
-/// Returns the warnings for the routes `r0`, `r1` and so on. They must be the same if only one of the
-/// first two routes is new.
-fn warnings(routes: &[&str]) -> String {
+/// Returns the operations that create two policies and the routes.
+fn create(routes: &[&str]) -> Vec<Op> {
     let policies = json!({"keys": {"type": "api-key"}, "other": {"type": "api-key"}});
     let mut document = json!({"version": 1, "policies": policies});
     for (number, words) in routes.iter().enumerate() {
         document["routes"][format!("r{number}")] = route(words);
     }
-    let ops = Document::read(&document.to_string()).unwrap().change(&Config::default(), false).ops;
+    Document::read(&document.to_string()).unwrap().change(&Config::default(), false).ops
+}
+
+/// Returns the warnings for the routes `r0`, `r1` and so on. They must be the same if only one of the
+/// first two routes is new.
+fn warnings(routes: &[&str]) -> String {
+    let ops = create(routes);
     let config = Config::default().with_ops(&ops);
     let mut found = Plan::empty().warnings(&config, &ops);
     // The two policies get warnings of their own.
@@ -116,6 +121,15 @@ fn a_route_is_unreachable_only_if_it_loses_all_requests() {
         let found = warnings(&[loser, winner]);
         assert_eq!(found.starts_with("route r0 gets no requests"), is_unreachable, "{loser}: {found}");
     }
+}
+
+#[test]
+fn a_protected_regex_that_leaves_longer_paths_open_gets_a_warning() {
+    let ops = create(&["regex=/v[0-9]+/admin policy=keys", ""]);
+    let found = Plan::empty().warnings(&Config::default().with_ops(&ops), &ops).concat();
+    assert!(found.contains("/admin/1, and route r1 lacks policy keys"), "{found}");
+    assert_eq!(warnings(&["regex=/v[0-9]+/admin$ policy=keys", ""]), "");
+    assert_eq!(warnings(&["regex=/v[0-9]+/admin policy=keys", "policy=keys"]), "");
 }
 
 #[test]
