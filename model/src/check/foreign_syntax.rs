@@ -8,7 +8,11 @@ use std::sync::LazyLock;
 
 use regex::Regex;
 
-use crate::{route::PathMatch, template};
+use crate::{
+    Route, TextOrSecret,
+    route::{PathMatch, ValueMatch},
+    template,
+};
 
 /// `/:id`, `{id}`, `<id>` and `/[id]`.
 static PLACEHOLDER: LazyLock<Regex> =
@@ -20,6 +24,17 @@ static REGEX_SYNTAX: LazyLock<Regex> =
 static GLOB_IN_REGEX: LazyLock<Regex> = LazyLock::new(|| compile(r"/\*($|[$*/]|\\?\.[a-z])|[a-z]{2}\*\$?$"));
 /// `/:id` in a regex.
 static PLACEHOLDER_IN_REGEX: LazyLock<Regex> = LazyLock::new(|| compile("/:[A-Za-z_]+($|[$/(?])"));
+/// A part of the request in an expression, compared with a value that it practically never has.
+static FUTILE_COMPARISON: LazyLock<Regex> = LazyLock::new(|| {
+    compile(
+        r#"(?x) request\. (?:
+              (?<method> method \s* (?:[=!]=|in\s*\[) \s* ['"] (?:get|head|post|put|patch|delete|options) )
+            | (?<range> address \s* (?:[=!]=|in\s*\[) \s* ['"] [^'"]* [/*] )
+            | (?<glob> (?:path|host) \s* (?:[=!]=|in\s*\[|\.startsWith\() \s* ['"] [^'"]* \* )
+            | (?:query|headers|params) (?:\.\w+|\[[^\]]+\]) \s* [=!]= \s* (?:[0-9]|true|false)
+        )"#,
+    )
+});
 
 fn compile(pattern: &str) -> Regex {
     Regex::new(pattern).expect("the pattern is valid")
@@ -86,17 +101,69 @@ pub fn check_regex(regex: &str) -> Result<(), String> {
     }
 
     let has_start_anchor = regex.trim_start_matches("(?i)").replace(['\\', '('], "").starts_with("^/");
-    let has_end = regex.ends_with('$') || regex.contains(".*") || regex.contains(".+");
     let advice = if GLOB_IN_REGEX.is_match(regex) {
         "repeats only the character before `*`: write `.*` for any text, or `/?` for an optional slash"
     } else if PLACEHOLDER_IN_REGEX.is_match(regex) {
         "has a literal colon: write `(?<id>[^/]+)` for a path parameter, or `[:]` for a colon"
-    } else if regex.ends_with('/') || (has_start_anchor && !has_end) {
+    } else if regex.ends_with('/') || (has_start_anchor && !covers_end(regex)) {
         "must fit the whole path: append `.*` to take longer paths too, or `$` if the path ends here"
     } else {
         return Ok(());
     };
     Err(format!("{regex:?} {advice}"))
+}
+
+/// Returns a warning for a condition with a comparison whose result is always the same.
+pub fn condition_warning(expression: &str) -> Option<&'static str> {
+    let found = FUTILE_COMPARISON.captures(expression)?;
+    Some(if found.name("method").is_some() {
+        "methods are case-sensitive: write upper case"
+    } else if found.name("range").is_some() {
+        "an address never equals a range: use `addresses`"
+    } else if found.name("glob").is_some() {
+        "`*` is not a wildcard here: use startsWith or endsWith without it"
+    } else {
+        "headers and parameters are texts, which equal no number or boolean: put the value in quotes"
+    })
+}
+
+/// Returns warnings for valid values of headers and parameters that mean something else in other
+/// proxies. They don't quote the values, which can be secret.
+pub fn value_warnings(route: &Route) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (name, value) in route.matches.iter().flat_map(|one| one.headers.iter().chain(&one.query)) {
+        let advice = match value {
+            ValueMatch::Exact(text) if text == "*" => {
+                "takes only a literal `*`: write `present: true` for any value, or `regex: '[*]'`"
+            }
+            ValueMatch::Regex(regex) if seems_to_search(name, regex) => {
+                "must fit the whole value: write `.*(…).*` to find a part, or append `$`"
+            }
+            _ => continue,
+        };
+        warnings.push(format!("the match for {name} {advice}"));
+    }
+
+    for (name, value) in route.request.headers.set.iter().chain(&route.response.headers.set) {
+        if matches!(value, TextOrSecret::Text(text) if text.is_empty()) {
+            warnings.push(format!(
+                "an empty value does not remove header {name}: use `remove`, or \"{{''}}\" to send it empty"
+            ));
+        }
+    }
+    warnings
+}
+
+/// True if a regex seems to describe only a part of the header or parameter `name`.
+fn seems_to_search(name: &str, regex: &str) -> bool {
+    let has_long_values = matches!(name.to_ascii_lowercase().as_str(), "user-agent" | "referer" | "cookie");
+    let has_start_anchor = regex.trim_start_matches("(?i)").starts_with('^');
+    (has_long_values || has_start_anchor) && !covers_end(regex)
+}
+
+/// True if a regex says where the text ends, or accepts any text somewhere.
+fn covers_end(regex: &str) -> bool {
+    regex.ends_with('$') || regex.contains(".*") || regex.contains(".+")
 }
 
 #[cfg(test)]
@@ -144,6 +211,22 @@ mod tests {
             for path in paths.split(' ') {
                 assert_eq!(errors(json!({"match": [{"path": {field: path}}]})), [""; 0], "{path}");
             }
+        }
+    }
+
+    #[test]
+    fn a_value_that_means_something_else_in_other_proxies_gets_a_warning() {
+        let header = |name: &str, value: Value| json!({"match": [{"headers": {name: value}}]});
+        for (route, count) in [
+            (header("User-Agent", json!({"regex": "(?i)curl|wget"})), 1),
+            (header("User-Agent", json!({"regex": ".*curl.*"})), 0),
+            (header("a", json!({"regex": "^Bearer "})), 1),
+            (header("a", json!({"regex": "gold|silver"})), 0),
+            (header("a", json!({"exact": "*"})), 1),
+            (json!({"response": {"headers": {"set": {"a": "", "b": "{''}"}}}}), 1),
+        ] {
+            let found = super::value_warnings(&serde_json::from_value(route.clone()).unwrap());
+            assert_eq!(found.len(), count, "{route}");
         }
     }
 

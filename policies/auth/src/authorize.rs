@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, str, sync::Arc};
 use base::cidr::Cidr;
 use expression::{Failure, Program, Scope};
 use http::{HeaderValue, Method, header};
-use model::{Kind, Name, policy::Reference};
+use model::{Kind, Name, check::foreign_syntax, policy::Reference};
 use policy::{
     BodyUse, BuildContext, BuildResult, Declaration, Exchange, FieldNames, Policy, PolicyType, Reason,
     Refusal, Review, Stage, Verdict, Violations,
@@ -145,6 +145,9 @@ impl RuleSpec {
     /// Reports values that would match no request.
     fn review(&self, path: &str, review: &mut Review) {
         review.refuse_unused_methods(&format!("{path}.methods"), self.methods.as_deref().unwrap_or_default());
+        if let Some(message) = self.when.as_deref().and_then(foreign_syntax::condition_warning) {
+            review.warn(format!("{path}.when"), message);
+        }
 
         // Some providers issue such scopes, so they can't be refused.
         for scope in self.scopes.iter().flatten().filter(|scope| scope.contains(['*', ' ', ','])) {

@@ -70,6 +70,11 @@ impl Plan {
             changed_plan.install_certificates(after, &mut Violations::default());
             warnings.extend(changed_plan.lost_hosts(0).take(HOSTS_MAX).map(|(_, what, _)| what));
         }
+        for (_, name) in changed.iter().filter(|(kind, _)| *kind == Kind::Route) {
+            let Some(entry) = after.routes.get(*name) else { continue };
+            let found = model::check::foreign_syntax::value_warnings(&entry.spec);
+            warnings.extend(found.iter().map(|sentence| format!("route {name}: {sentence}")));
+        }
         // These matter least.
         let cancelled = cancelled_fields::warnings(&affected, &changed, self.limits.body_bytes_max);
         warnings.extend(cancelled.into_iter().take(ROUTES_MAX));

@@ -67,6 +67,10 @@ fn a_value_that_is_rarely_meant_literally_causes_a_warning() {
         (CORS, "expose: ['x-*']", "expose"),
         (JWT, "audience: ['*']", "audience"),
         ("type: authorize", "deny: [{scopes: ['guest:*']}]", "deny[0].scopes"),
+        ("type: authorize", "deny: [{when: request.method == 'delete'}]", "deny[0].when"),
+        ("type: authorize", "deny: [{when: request.address == '10.0.0.0/8'}]", "deny[0].when"),
+        ("type: authorize", "deny: [{when: request.path == '/admin/*'}]", "deny[0].when"),
+        ("type: authorize", "deny: [{when: request.query.debug == 1}]", "deny[0].when"),
         ("type: body-limit", "max: 0", "max"),
     ] {
         let warnings = review(common, fields).warnings;
@@ -84,6 +88,7 @@ fn similar_fields_that_work_are_accepted() {
         ("type: api-key", "on_partition: deny, partition_after: 5s"),
         (LOGIN, "consumer: claims.sub, session: {claims: [], lifetime: 5m}"),
         (FORWARD, "take: [Roles], groups: claims.roles"),
+        ("type: authorize", "deny: [{when: request.method == 'PUT' && int(request.query.a) == 1}]"),
         ("type: cache", "query: {ignore: ['utm_*']}"),
         ("type: transform", r#"response: {edit: {remove: [$schema, "['*']"]}}"#),
     ] {
