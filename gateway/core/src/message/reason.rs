@@ -82,7 +82,7 @@ reasons! {
     /// The request has an `Expect` header other than `100-continue`.
     /// Next: Remove the header in the client.
     Expectation "expectation" "expectation" Client,
-    /// The host needs another client certificate than the one of this connection, or that certificate
+    /// The host does not accept the client certificate of this connection, or that certificate
     /// is revoked or has expired.
     /// Next: Nothing: browsers repeat the request on a new connection.
     Misdirected "misdirected" "misdirected" Client,
