@@ -65,7 +65,7 @@ impl PolicyType for Ip {
             if let Some(denied) = deny.iter().find(|denied| denied.is_wider_than(allowed)) {
                 let message = format!(
                     "{allowed} has no effect, because {denied} in `deny` wins: remove one of them. \
-                     `allow` alone refuses all other addresses"
+                     `allow` alone refuses all other addresses. To block these clients, deny exactly {allowed}"
                 );
                 review.refuse("allow", message);
             }

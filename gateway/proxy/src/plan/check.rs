@@ -92,7 +92,7 @@ pub fn check_applied(catalog: &Catalog, config: &Config, after: &Config, change:
         }
     }
     policies.into_iter().for_each(|name| check_policy(catalog, after, name, &mut violations));
-    violations.extend(catalog.review(after, &change.ops).refusals);
+    violations.extend(review_policies(catalog, config, after, &change.ops));
     if has_changed_sinks {
         // Headers of sinks can contain secrets.
         Sinks::default().install(after, catalog.log_fields(), &mut violations);
@@ -106,6 +106,17 @@ pub fn check_applied(catalog: &Catalog, config: &Config, after: &Config, change:
     violations.sort();
     violations.dedup();
     violations
+}
+
+/// Returns the refusals of the policy types. An error in a stored policy does not block an addition
+/// to its deny list, because a freeze allows that addition, but not the correction.
+fn review_policies(catalog: &Catalog, before: &Config, after: &Config, ops: &[Op]) -> Vec<Violation> {
+    let mut refusals = catalog.review(after, ops).refusals;
+    if !refusals.is_empty() && ops.iter().all(|op| before.only_revokes_access(op, catalog, 0)) {
+        let stored = catalog.review(before, ops).refusals;
+        refusals.retain(|refusal| !stored.contains(refusal));
+    }
+    refusals
 }
 
 fn check_route(catalog: &Catalog, before: &Config, after: &Config, name: &Name, violations: &mut Violations) {
@@ -261,6 +272,22 @@ mod tests {
                 "upstreams.u.targets[0].address"
             ]
         );
+    }
+
+    #[test]
+    fn an_error_in_a_stored_policy_does_not_block_an_addition_to_its_deny_list() {
+        for (allow, deny, is_accepted) in [
+            ("[]", r#"["10.0.0.1","10.0.0.2"]"#, true),
+            ("[]", r#"["10.0.0.2"]"#, false),
+            (r#"["10.0.0.0/8"]"#, r#"["10.0.0.1","0.0.0.0/0"]"#, false),
+        ] {
+            let policy = |deny: &str| {
+                put(Kind::Policy, "p", &format!(r#"{{"type":"ip","allow":{allow},"deny":{deny}}}"#))
+            };
+            let config = Config::default().with_ops(&[policy(r#"["10.0.0.1"]"#)]);
+            let violations = check(&config, &Change { base: config.revision, ops: vec![policy(deny)] });
+            assert_eq!(violations.is_empty(), is_accepted, "{deny}: {violations:?}");
+        }
     }
 
     #[test]
