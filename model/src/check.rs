@@ -145,14 +145,38 @@ pub fn check_applied(after: &Config, change: &Change, catalog: &dyn PolicyCatalo
             violations.add("kubernetes", "is only for the routes that a controller generates: delete it");
         }
     }
-    ownership::check_uses(after, change, &mut violations);
-    references::check(after, change, catalog, &mut violations);
-    registry::check_secrets(after, change, &mut violations);
-    target::check_services(after, change, &mut violations);
-    replaced::check(after, change, &mut violations);
-    tcp_route::check_upstreams(after, change, &mut violations);
-    overlap::check(after, change, &mut violations);
-    alias::check(after, change, &mut violations);
+    check_relations(after, change, catalog, &mut violations);
+    violations.list
+}
+
+/// Like [`check_applied`], for a change that only restores earlier versions of objects. They have
+/// passed the rules for single objects, which may have become stricter since.
+pub fn check_restored(after: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> Vec<Violation> {
+    let mut violations = Violations { list: Vec::new(), object: String::new() };
+    // Another floating IP may have taken the address.
+    for name in change.put_names(Kind::FloatingIp) {
+        violations.set_object(Kind::FloatingIp, name);
+        check_object(after, Kind::FloatingIp, name, &mut violations);
+    }
+    check_relations(after, change, catalog, &mut violations);
+    violations.list
+}
+
+/// Checks the rules between objects, and the number of objects.
+fn check_relations(
+    after: &Config,
+    change: &Change,
+    catalog: &dyn PolicyCatalog,
+    violations: &mut Violations,
+) {
+    ownership::check_uses(after, change, violations);
+    references::check(after, change, catalog, violations);
+    registry::check_secrets(after, change, violations);
+    target::check_services(after, change, violations);
+    replaced::check(after, change, violations);
+    tcp_route::check_upstreams(after, change, violations);
+    overlap::check(after, change, violations);
+    alias::check(after, change, violations);
     for kind in Kind::ALL {
         let (count, what) = (after.count(kind), kind.plural());
         let count_max = count_max(kind);
@@ -161,7 +185,6 @@ pub fn check_applied(after: &Config, change: &Change, catalog: &dyn PolicyCatalo
             violations.add("", format!("there would be {count} {what}, but at most {count_max} are allowed"));
         }
     }
-    violations.list
 }
 
 /// Checks the syntax of a route, without the objects that it names. The paths of the violations

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::OnceLock};
 use gateway::Catalog;
 use model::{
     Change, Config, Name, Op, PolicyCatalog, Violation,
-    check::NeedsAdmin,
+    check::{NeedsAdmin, VIOLATIONS_MAX},
     cluster::ClusterChange,
     feature::{FEATURE_LEVEL, FeatureLevel, supported_level},
     schema::Marks,
@@ -47,6 +47,23 @@ impl Admission for Checks {
 
     fn recheck(&self, config: &Config, change: &Change) -> CheckResult {
         check_model(&self.catalog, config, change)
+    }
+
+    fn check_undo(&self, config: &Config, change: &Change) -> CheckResult {
+        check_with(config, change, |after| {
+            let of_model = model::check::check_restored(after, change, &self.catalog);
+            if !of_model.is_empty() {
+                return of_model;
+            }
+
+            let mut violations = gateway::check_applied(&self.catalog, config, after, change);
+            // A full list may lack the errors that would prevent the installation.
+            if violations.len() < VIOLATIONS_MAX {
+                let tolerated = self.catalog.review(after, &change.ops).refusals;
+                violations.retain(|violation| !tolerated.contains(violation));
+            }
+            violations
+        })
     }
 
     fn catalog(&self) -> &dyn PolicyCatalog {
@@ -221,6 +238,23 @@ mod tests {
         for spec in limits("share") {
             let found = violations(&catalog, &Config::default(), &put_policy(&spec));
             assert!(found.is_empty(), "{spec}: {found:?}");
+        }
+    }
+
+    #[test]
+    fn an_undo_restores_an_object_that_is_now_refused_unless_it_can_not_be_served() {
+        let checks = Checks::new(policies::standard(), Membership::default(), None);
+        let wildcard = json!([{"path": {"prefix": "/admin/*"}}]);
+        for (kind, spec, is_restored) in [
+            (Kind::Route, json!({"match": wildcard, "respond": {"status": 403}}), true),
+            (Kind::Route, json!({"match": wildcard, "upstream": "deleted"}), false),
+            (Kind::Policy, json!({"type": "ip", "allow": [], "deny": ["10.0.0.1"]}), true),
+            (Kind::Policy, json!({"type": "unknown"}), false),
+        ] {
+            let op = Op::Put { kind, name: Name::new("old").unwrap(), doc: document::canonical(&spec) };
+            let change = Change { base: Revision(0), ops: vec![op] };
+            assert!(checks.check(&Config::default(), &change).is_err(), "{spec}");
+            assert_eq!(checks.check_undo(&Config::default(), &change).is_ok(), is_restored, "{spec}");
         }
     }
 

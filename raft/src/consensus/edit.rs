@@ -24,6 +24,12 @@ pub trait Admission: Send + Sync + 'static {
         self.check(config, change)
     }
 
+    /// Like [`Self::check`], for a revert or rollback. It may restore objects that an older release
+    /// has accepted.
+    fn check_undo(&self, config: &Config, change: &Change) -> Result<Config, Vec<Violation>> {
+        self.check(config, change)
+    }
+
     /// Returns the policy types of this node.
     fn catalog(&self) -> &dyn PolicyCatalog {
         &NoPolicyTypes
@@ -87,6 +93,12 @@ impl Edit {
         self.confirm_within.is_some() || self.guard.is_some()
     }
 
+    /// True for a revert or rollback, whose objects come from the history.
+    fn is_undo(&self) -> bool {
+        let request = self.action.as_ref().map(|action| action.request.as_str());
+        matches!(request, Some("POST /v1/revert" | "POST /v1/rollback"))
+    }
+
     /// Checks the edit as `change`. See [`Admission::check`].
     pub(crate) fn check(
         &self,
@@ -102,6 +114,7 @@ impl Edit {
 
         match self.guard.as_ref().and_then(|guard| guard.first_node) {
             Some(_) => admission.recheck(config, change),
+            None if self.is_undo() => admission.check_undo(config, change),
             None => admission.check(config, change),
         }
     }
@@ -122,18 +135,29 @@ pub struct Expect {
 mod tests {
     use super::*;
 
-    struct RefuseAll;
+    struct OnlyUndo;
 
-    impl Admission for RefuseAll {
+    impl Admission for OnlyUndo {
         fn check(&self, _: &Config, _: &Change) -> Result<Config, Vec<Violation>> {
             Err(Vec::new())
+        }
+
+        fn check_undo(&self, config: &Config, _: &Change) -> Result<Config, Vec<Violation>> {
+            Ok(config.clone())
         }
     }
 
     #[test]
-    fn stricter_checks_do_not_block_the_revert_of_an_open_change() {
-        let passes = |edit: Edit| edit.check(&RefuseAll, &Config::default(), &Change::default()).is_ok();
+    fn stricter_checks_do_not_block_an_undo() {
+        let passes = |edit: Edit| edit.check(&OnlyUndo, &Config::default(), &Change::default()).is_ok();
         assert!(passes(Edit { reverts_unconfirmed: Some(Revision(2)), ..Edit::default() }));
         assert!(!passes(Edit::default()));
+
+        for (request, expected) in
+            [("POST /v1/revert", true), ("POST /v1/rollback", true), ("POST /v1/apply", false)]
+        {
+            let action = Some(Action::of_cluster(request, String::new()));
+            assert_eq!(passes(Edit { action, ..Edit::default() }), expected, "{request}");
+        }
     }
 }
