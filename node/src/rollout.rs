@@ -124,7 +124,7 @@ pub(crate) async fn lead(
 /// Ends the changes that nobody confirms in time, while this node is the leader.
 pub(crate) async fn end_expired_changes(node: Arc<Node>, member: Arc<Member>) {
     let consensus = member.consensus.clone();
-    consensus.end_expired_changes(|| fallback::find_obstacle_to_revert(&node, &member)).await;
+    consensus.end_expired_changes(|| fallback::find_obstacle_to_revert(&node, &member, None)).await;
 }
 
 /// Describes the open change and all canaries, with the traffic of the nodes that answer.

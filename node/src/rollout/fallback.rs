@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gateway::DefaultCheck;
-use model::{Config, Dependencies, Kind, Name, PolicyCatalog, Revision, Route};
+use model::{Config, Dependencies, Kind, Name, PolicyCatalog, Revision, Route, rollout::ResponseCounts};
 
+use super::{counts, trials::Rows};
 use crate::{cluster::member::Member, node::Node};
 
 /// The upstreams to check, each with the check that applies if it has no health check.
@@ -19,8 +20,14 @@ pub(crate) async fn find_obstacle_to_abort(node: &Node, route: &Name) -> Option<
     find_down(node, &config, Checks::from([(stable.clone(), http_check(route, stable))])).await
 }
 
-/// Returns why the open change must not be reverted, as the end of a sentence.
-pub(super) async fn find_obstacle_to_revert(node: &Node, member: &Member) -> Option<String> {
+/// Returns why the open change must not be reverted, as the end of a sentence. `rows` is the traffic
+/// that its guard has seen.
+pub(super) async fn find_obstacle_to_revert(
+    node: &Node,
+    member: &Member,
+    rows: Option<&Rows>,
+) -> Option<String> {
+    let dead = rows.map(dead_routes).unwrap_or_default();
     let past = member.consensus.past();
     let catalog = node.catalog.clone();
     // On a blocking thread, because it reads all routes.
@@ -28,13 +35,29 @@ pub(super) async fn find_obstacle_to_revert(node: &Node, member: &Member) -> Opt
         let open = past.history.unconfirmed()?;
         let old = past.at(Revision(open.revision.0 - 1)).ok()?;
         let moves = open.guard.as_ref().map(|guard| guard.moves.as_slice());
-        let checks = Revert { now: &past.config, old: &old, moves }.checks(&catalog);
+        let checks = Revert { now: &past.config, old: &old, moves }.checks(&catalog, &dead);
         Some((old, checks))
     });
     let (old, checks) = comparing.await.ok()??;
 
     let down = find_down(node, &old, checks).await?;
     Some(format!("in the old config, {down}"))
+}
+
+/// Returns the routes that a revert can't harm, because they fail with and without the change.
+fn dead_routes(rows: &Rows) -> Vec<String> {
+    let mut dead = Vec::new();
+    for (row, trial) in rows.values() {
+        if stays_dead(&counts(&trial.before), &counts(&trial.after)) {
+            dead.extend_from_slice(&row.routes);
+        }
+    }
+    dead
+}
+
+/// True if most requests failed before the change, and none has succeeded since.
+fn stays_dead(before: &ResponseCounts, after: &ResponseCounts) -> bool {
+    before.errors > before.requests / 2 && after.errors + after.client_errors == after.requests
 }
 
 async fn find_down(node: &Node, config: &Config, checks: Checks) -> Option<String> {
@@ -53,8 +76,9 @@ struct Revert<'r> {
 
 impl Revert<'_> {
     /// Returns the upstreams that would get more requests of a route, or get other targets. An
-    /// upstream that is down in both configs alike is no reason to keep a change.
-    fn checks(&self, catalog: &dyn PolicyCatalog) -> Checks {
+    /// upstream that is down in both configs alike is no reason to keep a change, nor is a `dead`
+    /// route.
+    fn checks(&self, catalog: &dyn PolicyCatalog, dead: &[String]) -> Checks {
         let mut used_now = Dependencies::new(self.now, catalog);
         let mut used_before = Dependencies::new(self.old, catalog);
         let mut checks = Checks::new();
@@ -62,7 +86,8 @@ impl Revert<'_> {
         for kind in [Kind::Route, Kind::TcpRoute] {
             for name in self.old.names(kind) {
                 let route = self.old.routes.get(&name).filter(|_| kind == Kind::Route);
-                if route.is_some() && self.was_deleted_while_idle(&name) {
+                let is_dead = dead.iter().any(|other| other == name.as_str());
+                if route.is_some() && (is_dead || self.was_deleted_while_idle(&name)) {
                     continue;
                 }
 
@@ -186,7 +211,8 @@ mod tests {
         let now = old.with_ops(&[change]);
         assert!(old.unreadable.is_empty() && now.unreadable.is_empty());
 
-        let checks = Revert { now: &now, old: &old, moves }.checks(&policies::standard());
+        let checks =
+            Revert { now: &now, old: &old, moves }.checks(&policies::standard(), &["dead".to_owned()]);
         checks.keys().map(Name::as_str).collect()
     }
 
@@ -215,6 +241,24 @@ mod tests {
         ] {
             assert_eq!(checked(object, change, None), expected, "{case}");
         }
+    }
+
+    #[test]
+    fn a_route_that_fails_with_and_without_the_change_is_not_checked() {
+        let of_ten = |errors: u64, client_errors: u64| ResponseCounts {
+            requests: 10,
+            errors,
+            client_errors,
+            redirects: 0,
+            slow: 0,
+            seconds: 0,
+        };
+        assert!(stays_dead(&of_ten(9, 0), &of_ten(1, 9)));
+        assert!(!stays_dead(&of_ten(9, 0), &of_ten(9, 0)));
+        assert!(!stays_dead(&of_ten(1, 0), &of_ten(10, 0)));
+
+        let route = put(Kind::Route, "dead", &json!({"upstream": "a"}));
+        assert_eq!(checked(route, upstream("a", "new:80"), None), "");
     }
 
     #[test]

@@ -108,7 +108,7 @@ impl PhaseWatch {
         let decision = match (harms.first_mut().filter(|worst| worst.meaning == Meaning::Caused), fault) {
             // No node serves the change any more, so this revert moves no client.
             (_, Some(fault)) => Some(Decision::End(Verdict::Reverted, Some(Reason::Node), fault)),
-            (Some(worst), None) => self.decide_by_harm(node, member, worst).await,
+            (Some(worst), None) => self.decide_by_harm(node, member, rows.as_ref(), worst).await,
             (None, None) => self.decide_by_time(reports, rows.as_ref(), &harms, is_over),
         };
         let worse: Vec<usize> = harms.iter().map(|one| one.index).collect();
@@ -198,8 +198,14 @@ impl PhaseWatch {
 
     /// Reverts a change that has caused harm, unless the old targets are gone. That obstacle is then
     /// added to the sentence of the harm.
-    async fn decide_by_harm(&self, node: &Node, member: &Member, worst: &mut RowHarm) -> Option<Decision> {
-        if let Some(obstacle) = find_obstacle_to_revert(node, member).await {
+    async fn decide_by_harm(
+        &self,
+        node: &Node,
+        member: &Member,
+        rows: Option<&Rows>,
+        worst: &mut RowHarm,
+    ) -> Option<Decision> {
+        if let Some(obstacle) = find_obstacle_to_revert(node, member, rows).await {
             worst.sentence = format!("{}, but {obstacle}", worst.sentence);
             // A first phase holds, because its end would bring the harm to all nodes.
             let is_on_all_nodes = self.guard.first_node.is_none();
