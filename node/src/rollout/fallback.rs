@@ -4,7 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gateway::DefaultCheck;
-use model::{Config, Dependencies, Kind, Name, PolicyCatalog, Revision, Route, rollout::ResponseCounts};
+use model::{
+    Config, Dependencies, Kind, Name, Objects, PolicyCatalog, Revision, Route, Upstream,
+    rollout::ResponseCounts,
+};
 
 use super::{counts, trials::Rows};
 use crate::{cluster::member::Member, node::Node};
@@ -12,12 +15,23 @@ use crate::{cluster::member::Member, node::Node};
 /// The upstreams to check, each with the check that applies if it has no health check.
 type Checks = BTreeMap<Name, DefaultCheck>;
 
+/// The upstreams that clients would leave in a step back, or those to which they would return.
+struct Version {
+    upstreams: Objects<Upstream>,
+    checks: Checks,
+}
+
 /// Returns why the canary of a route must not fail, as the end of a sentence.
 pub(crate) async fn find_obstacle_to_abort(node: &Node, route: &Name) -> Option<String> {
     let config = node.config.borrow().clone();
     let route = &config.routes.get(route)?.spec;
-    let stable = route.upstream.as_ref()?;
-    find_down(node, &config, Checks::from([(stable.clone(), http_check(route, stable))])).await
+    let version = |upstream: &Name| Version {
+        upstreams: config.upstreams.clone(),
+        checks: Checks::from([(upstream.clone(), http_check(route, upstream))]),
+    };
+    let stable = version(route.upstream.as_ref()?);
+    let canary = version(&route.canary.as_ref()?.upstream);
+    find_obstacle(node, stable, canary).await
 }
 
 /// Returns why the open change must not be reverted, as the end of a sentence. `rows` is the traffic
@@ -35,12 +49,15 @@ pub(super) async fn find_obstacle_to_revert(
         let open = past.history.unconfirmed()?;
         let old = past.at(Revision(open.revision.0 - 1)).ok()?;
         let moves = open.guard.as_ref().map(|guard| guard.moves.as_slice());
-        let checks = Revert { now: &past.config, old: &old, moves }.checks(&catalog, &dead);
-        Some((old, checks))
+        let version = |now: &Config, old: &Config| Version {
+            upstreams: old.upstreams.clone(),
+            checks: Revert { now, old, moves }.checks(&catalog, &dead),
+        };
+        Some((version(&past.config, &old), version(&old, &past.config)))
     });
-    let (old, checks) = comparing.await.ok()??;
+    let (old, new) = comparing.await.ok()??;
 
-    let down = find_down(node, &old, checks).await?;
+    let down = find_obstacle(node, old, new).await?;
     Some(format!("in the old config, {down}"))
 }
 
@@ -60,10 +77,24 @@ fn stays_dead(before: &ResponseCounts, after: &ResponseCounts) -> bool {
     before.errors > before.requests / 2 && after.errors + after.client_errors == after.requests
 }
 
-async fn find_down(node: &Node, config: &Config, checks: Checks) -> Option<String> {
-    let checking = node.with_gateway(|gateway| gateway.find_down_upstream(config.upstreams.clone(), checks));
-    let name = checking.ok()?.await?;
+async fn find_obstacle(node: &Node, mut old: Version, new: Version) -> Option<String> {
+    let mut name = find_down(node, &old).await?;
+
+    // Some working servers refuse `GET /`. That must not keep clients on a version that is no better.
+    if find_down(node, &new).await.is_some() {
+        for check in old.checks.values_mut() {
+            *check = DefaultCheck::Tcp;
+        }
+        name = find_down(node, &old).await?;
+    }
     Some(format!("the targets of upstream {name} are down"))
+}
+
+async fn find_down(node: &Node, version: &Version) -> Option<Name> {
+    let checking = node.with_gateway(|gateway| {
+        gateway.find_down_upstream(version.upstreams.clone(), version.checks.clone())
+    });
+    checking.ok()?.await
 }
 
 /// The step from the current config back to the old one.

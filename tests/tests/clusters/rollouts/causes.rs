@@ -75,12 +75,22 @@ fn no_revert_returns_to_targets_that_are_gone(shop: &Shop, old: &Backend) {
     assert_eq!(shop.revision(), revision);
 }
 
+fn a_wrong_address_is_reverted_although_the_old_target_refuses_the_check(shop: &Shop, old: &Backend) {
+    old.set_status(503);
+    let targets = json!({"targets": [{"address": "127.0.0.1:1"}]});
+    let changed = shop.cluster.admin(0).must("PUT", "/v1/upstreams/cart?confirm_within=1s", &targets);
+
+    let revision = changed["revision"].as_u64().unwrap();
+    until("the change is reverted", || (shop.revision() > revision).then_some(()));
+}
+
 /// Only one change can be open. So the situations take turns, and share the time for a baseline.
 #[test]
 fn a_guard_reverts_only_the_harm_that_its_change_has_caused() {
     let mut shop = Shop::form_single();
     shop.document["consumers"] = json!({"globex": {}, "acme": {}});
     shop.document["policies"]["keys"]["allow"] = json!({"consumers": ["globex", "acme"]});
+    let cart = shop.add_route("cart", json!({}));
     let stock = shop.add_route("stock", json!({}));
     shop.apply();
     // The share of `acme` is below the margin for client errors.
@@ -95,6 +105,7 @@ fn a_guard_reverts_only_the_harm_that_its_change_has_caused() {
     drop(consumers);
     no_revert_returns_to_targets_that_are_gone(&shop, &stock);
     drop(stock_traffic);
+    a_wrong_address_is_reverted_although_the_old_target_refuses_the_check(&shop, &cart);
     an_outage_is_not_blamed_on_a_header(&shop);
     a_slow_repair_of_the_outage_stays(&shop);
 }
