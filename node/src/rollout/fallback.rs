@@ -1,16 +1,25 @@
 //! The check before each automatic step back: the targets to which clients would return must still
 //! work. They may have had no requests for a while, so their traffic does not show that.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
-use gateway::DefaultCheck;
+use gateway::{DefaultCheck, Gateway, MatchedNames, RecentRequest};
 use model::{
     Config, Dependencies, Kind, Name, Objects, PolicyCatalog, Revision, Route, Upstream,
     rollout::ResponseCounts,
 };
 
 use super::{counts, trials::Rows};
-use crate::{cluster::member::Member, node::Node};
+use crate::{
+    cluster::member::Member,
+    node::{Node, questions::GetRecentRequests},
+};
+
+/// How long the leader waits for the recent requests of other nodes.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The upstreams to check, each with the check that applies if it has no health check.
 type Checks = BTreeMap<Name, DefaultCheck>;
@@ -43,19 +52,24 @@ pub(super) async fn find_obstacle_to_revert(
 ) -> Option<String> {
     let dead = rows.map(dead_routes).unwrap_or_default();
     let past = member.consensus.past();
+    let open = past.history.unconfirmed()?;
+    let old = past.at(Revision(open.revision.0 - 1)).ok()?;
+    let moves = match &open.guard {
+        Some(guard) => Some(guard.moves.clone()),
+        None => Box::pin(find_moves(node, member, old.clone(), past.config.clone())).await,
+    };
+
     let catalog = node.catalog.clone();
     // On a blocking thread, because it reads all routes.
     let comparing = panics::spawn_blocking(move || {
-        let open = past.history.unconfirmed()?;
-        let old = past.at(Revision(open.revision.0 - 1)).ok()?;
-        let moves = open.guard.as_ref().map(|guard| guard.moves.as_slice());
+        let moves = moves.as_deref();
         let version = |now: &Config, old: &Config| Version {
             upstreams: old.upstreams.clone(),
             checks: Revert { now, old, moves }.checks(&catalog, &dead),
         };
-        Some((version(&past.config, &old), version(&old, &past.config)))
+        (version(&past.config, &old), version(&old, &past.config))
     });
-    let (old, new) = comparing.await.ok()??;
+    let (old, new) = comparing.await.ok()?;
 
     let down = find_obstacle(node, old, new).await?;
     Some(format!("in the old config, {down}"))
@@ -75,6 +89,21 @@ fn dead_routes(rows: &Rows) -> Vec<String> {
 /// True if most requests failed before the change, and none has succeeded since.
 fn stays_dead(before: &ResponseCounts, after: &ResponseCounts) -> bool {
     before.errors > before.requests / 2 && after.errors + after.client_errors == after.requests
+}
+
+/// Returns the pairs of routes between which a change has moved recent requests, if there are any.
+async fn find_moves(node: &Node, member: &Member, old: Config, now: Config) -> Option<Vec<Vec<String>>> {
+    let names = MatchedNames::new(&[&old, &now]);
+    let answers = member.ask_within(&GetRecentRequests(names), ANSWER_TIMEOUT).await.answers;
+    let requests: Vec<RecentRequest> = answers.into_values().flatten().collect();
+    let plan = node.with_gateway(Gateway::plan).ok()?;
+    let routing = panics::spawn_blocking(move || plan.effects(&old, &now, &requests).0);
+
+    let mut moves: Vec<Vec<String>> = Vec::new();
+    for reroute in routing.await.ok()? {
+        moves.push(reroute.from.iter().chain(&reroute.to).map(Name::to_string).collect());
+    }
+    (!moves.is_empty()).then_some(moves)
 }
 
 async fn find_obstacle(node: &Node, mut old: Version, new: Version) -> Option<String> {
@@ -101,7 +130,7 @@ async fn find_down(node: &Node, version: &Version) -> Option<Name> {
 struct Revert<'r> {
     now: &'r Config,
     old: &'r Config,
-    /// The sets of routes among which the change has moved requests. Only a guard knows them.
+    /// The sets of routes among which the change has moved requests, if they are known.
     moves: Option<&'r [Vec<String>]>,
 }
 

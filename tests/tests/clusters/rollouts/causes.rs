@@ -84,6 +84,16 @@ fn a_wrong_address_is_reverted_although_the_old_target_refuses_the_check(shop: &
     until("the change is reverted", || (shop.revision() > revision).then_some(()));
 }
 
+fn an_unconfirmed_route_stays_if_it_has_replaced_one_whose_targets_are_gone(shop: &Shop, old: &Backend) {
+    old.stop();
+    let route = json!({"match": [{"path": {"prefix": "/cart/items"}}], "upstream": "v2"});
+    let admin = shop.cluster.admin(0);
+    let changed = admin.must("PUT", "/v1/routes/items?wait=all&confirm_within=1s", &route);
+
+    until("the change is no longer open", || rollouts(admin)["change"].is_null().then_some(()));
+    assert_eq!(changed["revision"], shop.revision());
+}
+
 /// Only one change can be open. So the situations take turns, and share the time for a baseline.
 #[test]
 fn a_guard_reverts_only_the_harm_that_its_change_has_caused() {
@@ -95,6 +105,7 @@ fn a_guard_reverts_only_the_harm_that_its_change_has_caused() {
     shop.apply();
     // The share of `acme` is below the margin for client errors.
     let consumers = [shop.send_as("globex", 40, "/private"), shop.send_as("acme", 2, "/private")];
+    let cart_traffic = shop.send(4, |proxy, user| fetch_with(proxy, user, "/cart/items", &[]));
     let stock_traffic = shop.send(10, |proxy, user| fetch_with(proxy, user, "/stock", &[]));
     let traffic = shop.send(20, fetch);
     traffic.wait_for_responses(140);
@@ -105,7 +116,9 @@ fn a_guard_reverts_only_the_harm_that_its_change_has_caused() {
     drop(consumers);
     no_revert_returns_to_targets_that_are_gone(&shop, &stock);
     drop(stock_traffic);
+    drop(cart_traffic);
     a_wrong_address_is_reverted_although_the_old_target_refuses_the_check(&shop, &cart);
+    an_unconfirmed_route_stays_if_it_has_replaced_one_whose_targets_are_gone(&shop, &cart);
     an_outage_is_not_blamed_on_a_header(&shop);
     a_slow_repair_of_the_outage_stays(&shop);
 }
