@@ -3,32 +3,23 @@
 use std::collections::BTreeSet;
 
 use model::{Kind, Name};
-use policy::Stage;
 
 use crate::plan::affected::Affected;
 
-/// Returns a warning for each shared limit that is on a route with authentication, or that a group
-/// overrides. `changed` are the objects of the change.
+/// Returns a warning for each shared limit that is on a route, or that a group overrides.
+/// `changed` are the objects of the change.
 pub(super) fn warnings(affected: &Affected<'_>, changed: &BTreeSet<(Kind, &Name)>) -> BTreeSet<String> {
     let (config, mut warnings) = (affected.kinds.config, BTreeSet::new());
     let is_shared = |name: &Name| affected.policy(name).is_some_and(|one| one.declaration().is_shared_limit);
-    let authenticates = |name: &Name| {
-        affected.kinds.enforcing_stage(name).is_some_and(|stage| {
-            stage == Stage::Authenticate
-                || affected.policy(name).is_some_and(|one| one.declaration().requires_caller())
-        })
-    };
+
     // One route is enough as an example for each limit.
     let mut reported = BTreeSet::new();
     for &(route, entry) in &affected.routes {
-        if !config.all_policies_of(&entry.spec).any(authenticates) {
-            continue;
-        }
         for name in config.all_policies_of(&entry.spec) {
             if is_shared(name) && reported.insert(name) {
                 warnings.insert(format!(
                     "policy {name} has no `by`, so one caller of route {route} can use up the limit of all: \
-                     set `by: consumer`, or `by: route` if that is intended"
+                     set `by: address` or `by: consumer`, or `by: route` if that is intended"
                 ));
             }
         }
@@ -56,7 +47,7 @@ mod tests {
     use crate::plan::Plan;
 
     #[test]
-    fn a_limit_without_by_causes_a_warning_if_callers_are_known() {
+    fn a_limit_without_by_causes_a_warning() {
         let rate = r#"{"type":"rate-limit","limit":{"requests":1,"per":"1s"}}"#;
         let quota = r#"{"type":"quota","limit":{"requests":1,"per":"month"}}"#;
         let total = r#"{"type":"rate-limit","by":"route","limit":{"requests":1,"per":"1s"}}"#;
@@ -65,7 +56,8 @@ mod tests {
             (rate, r#"["keys","limit"]"#, "{}", "one caller of route api"),
             (quota, r#"["keys","limit"]"#, "{}", "one caller of route api"),
             (rate, "[]", tier, "all members of group gold"),
-            (rate, r#"["limit"]"#, "{}", ""),
+            (rate, r#"["limit"]"#, "{}", "by: address"),
+            (rate, "[]", "{}", ""),
             (total, r#"["keys","limit"]"#, tier, ""),
         ] {
             let route = format!(r#"{{"policies":{policies},"respond":{{"status":200}}}}"#);
