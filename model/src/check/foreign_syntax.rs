@@ -101,7 +101,9 @@ pub fn check_regex(regex: &str) -> Result<(), String> {
     }
 
     let has_start_anchor = regex.trim_start_matches("(?i)").replace(['\\', '('], "").starts_with("^/");
-    let advice = if GLOB_IN_REGEX.is_match(regex) {
+    let advice = if regex.starts_with("/^") {
+        "has the slashes of a JavaScript literal: remove the first and the last one"
+    } else if GLOB_IN_REGEX.is_match(regex) {
         "repeats only the character before `*`: write `.*` for any text, or `/?` for an optional slash"
     } else if PLACEHOLDER_IN_REGEX.is_match(regex) {
         "has a literal colon: write `(?<id>[^/]+)` for a path parameter, or `[:]` for a colon"
@@ -127,10 +129,20 @@ pub fn condition_warning(expression: &str) -> Option<&'static str> {
     })
 }
 
-/// Returns warnings for valid values of headers and parameters that mean something else in other
+/// Returns warnings for valid paths, headers and parameters that mean something else in other
 /// proxies. They don't quote the values, which can be secret.
 pub fn value_warnings(route: &Route) -> Vec<String> {
     let mut warnings = Vec::new();
+    for matching in &route.matches {
+        if let Some(PathMatch::Regex(regex)) = &matching.path
+            && regex.starts_with(r"/\.")
+            && !regex.starts_with(r"/\.well-known")
+        {
+            let advice = "fits hidden files only at the root: begin it with `.*` for any depth, or with `^`";
+            warnings.push(format!("its regex {advice}"));
+        }
+    }
+
     for (name, value) in route.matches.iter().flat_map(|one| one.headers.iter().chain(&one.query)) {
         let advice = match value {
             ValueMatch::Exact(text) if text == "*" => {
@@ -191,6 +203,7 @@ mod tests {
             ("prefix", "/a,/b", "for each path"),
             ("template", "/a/:id /a/{id}/* /a/<id>", "{name...}"),
             ("regex", "/admin/* ^/admin/*$ /admin* /a/*/b /a/** /*.php", "`.*` for any text"),
+            ("regex", r"/^\/admin.*/ /^\/admin/i", "JavaScript"),
             ("regex", "/a/:id", "(?<id>"),
             ("regex", "^/admin (?i)^/admin ^/admin(/|$) /v[0-9]+/", "whole path"),
         ] {
@@ -223,6 +236,8 @@ mod tests {
             (header("a", json!({"regex": "^Bearer "})), 1),
             (header("a", json!({"regex": "gold|silver"})), 0),
             (header("a", json!({"exact": "*"})), 1),
+            (json!({"match": [{"path": {"regex": r"/\.env$"}}]}), 1),
+            (json!({"match": [{"path": {"regex": r".*/\.env$"}}]}), 0),
             (json!({"response": {"headers": {"set": {"a": "", "b": "{''}"}}}}), 1),
         ] {
             let found = super::value_warnings(&serde_json::from_value(route.clone()).unwrap());
