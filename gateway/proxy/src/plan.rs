@@ -232,10 +232,9 @@ impl Plan {
         self.upstreams.get(name)
     }
 
-    /// True if the request has a sticky cookie for a target of this upstream.
+    /// True if the request has a sticky session that this upstream can serve.
     pub(crate) fn has_session(&self, upstream: &Name, headers: &HeaderMap) -> bool {
-        let rules = self.upstream(upstream).and_then(|upstream| upstream.affinity.as_ref());
-        rules.is_some_and(|rules| rules.bound_endpoint(headers).is_some())
+        self.upstream(upstream).is_some_and(|upstream| upstream::balance::has_session(upstream, headers))
     }
 
     /// Returns the name of the certificate that most clients get for this host.

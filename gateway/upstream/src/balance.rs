@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use base::random;
 use gateway_core::support::timer;
-use http::{HeaderValue, Request, Response};
+use http::{HeaderMap, HeaderValue, Request, Response};
 use model::upstream::Balance;
 use smallvec::SmallVec;
 
@@ -209,6 +209,12 @@ impl<'u> Choice<'u> {
         };
         Some(level.first + index?)
     }
+}
+
+/// True if a request has a sticky cookie for a target of the upstream, and any target is available.
+pub fn has_session(upstream: &CompiledUpstream, headers: &HeaderMap) -> bool {
+    let Some(rules) = &upstream.affinity else { return false };
+    rules.bound_endpoint(headers).is_some() && upstream.endpoints.all().iter().any(is_available)
 }
 
 /// True if requests may go to the endpoint.

@@ -199,6 +199,25 @@ async fn a_sticky_session_keeps_its_upstream_in_a_split_until_the_weight_is_zero
 }
 
 #[tokio::test]
+async fn a_sticky_session_leaves_an_upstream_without_a_healthy_target() {
+    let old = Origin::with_body("old").await;
+    let new = Origin::with_body("new").await;
+    let objects = [
+        (Kind::Upstream, "old", sticky_upstream(&old, "node")),
+        (Kind::Upstream, "new", sticky_upstream(&new, "node")),
+        (Kind::Route, "a", json!({"upstreams": [{"upstream": "old"}, {"upstream": "new"}]})),
+    ];
+    let gateway = start(settings(), &objects);
+    let mut client = gateway.client().await;
+    let on_new = start_session(&mut client, "new").await;
+
+    let mut failing = sticky_upstream(&new, "node");
+    failing["health"] = json!({"active": {"http": {"statuses": [204]}, "interval": "100ms"}});
+    gateway.put(&[(Kind::Upstream, "new", failing)]).await;
+    with_timeout(async { while !versions(&mut client, &on_new).await.contains(&"old".to_owned()) {} }).await;
+}
+
+#[tokio::test]
 async fn a_sticky_session_keeps_its_version_until_the_canary_gets_all_clients_or_none() {
     let old = Origin::with_body("old").await;
     let new = Origin::with_body("new").await;

@@ -158,7 +158,7 @@ impl AffinityRules {
     }
 
     /// Returns the index of the endpoint that the request's sticky cookie names.
-    pub fn bound_endpoint(&self, headers: &HeaderMap) -> Option<usize> {
+    pub(crate) fn bound_endpoint(&self, headers: &HeaderMap) -> Option<usize> {
         let cookie = self.sticky.as_ref()?;
         let value: Value = base::cookie::get(headers, &cookie.name)?.try_into().ok()?;
         let at = cookie.values.binary_search_by_key(&value, |(value, _)| *value).ok()?;
