@@ -178,6 +178,8 @@ impl<'p> Claim<'p> {
             }
         }
         paths.retain(|path| self.path().matches(path) && other.path().matches(path));
+        // The router never sees dot segments (RFC 3986, section 5.2.4).
+        paths.retain(|path| !path.split('/').any(|segment| matches!(segment, "." | "..")));
         paths.sort_by_key(String::len);
         paths.dedup();
         paths

@@ -98,6 +98,7 @@ fn exceptions_and_equally_protected_routes_are_quiet() {
         &["regex=^/admin/.* policy=keys", "prefix=/admin/health", ""],
         &["template=/users/{id}/{tab} policy=keys", "template=/users/{id}/avatar"],
         &["policy=keys", "host=docs.example"],
+        &[r"regex=.*/\..* status=403", "prefix=/app", r"regex=/app/(.*/)?\..* status=403"],
         &["status=404", "regex=/v[0-9]+/.*"],
     ] {
         assert_eq!(warnings(routes), "", "{routes:?}");
