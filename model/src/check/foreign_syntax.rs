@@ -103,6 +103,8 @@ pub fn check_regex(regex: &str) -> Result<(), String> {
     let has_start_anchor = regex.trim_start_matches("(?i)").replace(['\\', '('], "").starts_with("^/");
     let advice = if regex.starts_with("/^") {
         "has the slashes of a JavaScript literal: remove the first and the last one"
+    } else if regex.starts_with('~') {
+        "begins with the marker of nginx or Kong: remove it, and write `(?i)` for `~*`"
     } else if GLOB_IN_REGEX.is_match(regex) {
         "repeats only the character before `*`: write `.*` for any text, or `/?` for an optional slash"
     } else if PLACEHOLDER_IN_REGEX.is_match(regex) {
@@ -204,6 +206,7 @@ mod tests {
             ("template", "/a/:id /a/{id}/* /a/<id>", "{name...}"),
             ("regex", "/admin/* ^/admin/*$ /admin* /a/*/b /a/** /*.php", "`.*` for any text"),
             ("regex", r"/^\/admin.*/ /^\/admin/i", "JavaScript"),
+            ("regex", "~/a/.* ~*/a", "nginx or Kong"),
             ("regex", "/a/:id", "(?<id>"),
             ("regex", "^/admin (?i)^/admin ^/admin(/|$) /v[0-9]+/", "whole path"),
         ] {

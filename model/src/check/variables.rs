@@ -43,6 +43,11 @@ pub(super) fn check(kind: Kind, object: &Value, catalog: &dyn PolicyCatalog, vio
             TextKind::Credential if kind != Kind::Policy => false,
             _ => return,
         };
+        if matches!(field.text_kind(), TextKind::Path) && text.contains("$request_uri") {
+let message = "$request_uri is not replaced: write the new path as a `prefix`, such as `prefix: /`. \
+                           The rest of the path and the query then follow";
+return violations.add(location, message);
+}
         // A page or a script can have variables of its own.
         if text.trim_end().contains('\n') {
             return;

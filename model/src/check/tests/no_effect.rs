@@ -51,7 +51,7 @@ fn placeholders_and_wildcards_that_stay_literal_are_refused() {
         (json!({"upstream": "u", "hosts": ["_"]}), "wildcard"),
         (request(json!({"path": {"full": "/v2{request.path}"}})), "write `prefix`"),
         (request(json!({"path": {"full": "/login?next={request.path}"}})), ""),
-        (json!({"redirect": {"path": {"full": "/new$request_uri"}}}), "$request_uri is not replaced"),
+        (json!({"redirect": {"path": {"full": "/new$request_uri"}}}), "the new path as a `prefix`"),
         (json!({"compose": {"steps": {"a": {"upstream": "u", "path": "/:id"}}}}), ":id is not replaced"),
         (json!({"upstream": "u", "match": [{"methods": ["ANY"]}]}), "not a method"),
         (respond("headers", json!({"a": "{request.id}"})), "response.headers.set"),
