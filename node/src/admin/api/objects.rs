@@ -278,8 +278,14 @@ async fn preview(node: &Node, call: &Context, config: &Config, change: Change) -
     let overwritten = node.served.lock().find_overwritten(config, &change.ops);
     warnings.extend(overwritten.map(|violation| violation.to_string()));
     warnings.extend(warnings::certificates(node, config, &change.ops));
-    warnings.extend(warnings::bypasses(node, config, warnings::routing_ops(&change.ops)).await);
-    let reroutes::Effects { reroutes, unprotected } = reroutes::find(node, config, change.ops).await?;
+
+    // Both searches compile the changed routes. The first one has its own thread.
+    let finding_bypasses = warnings::bypasses(node, config, warnings::routing_ops(&change.ops));
+    let finding_effects = reroutes::find(node, config, change.ops);
+    let (bypasses, effects) = tokio::join!(finding_bypasses, finding_effects);
+    warnings.extend(bypasses);
+    let reroutes::Effects { reroutes, unprotected } = effects?;
+
     let revision = config.revision;
     reply::json(&WriteResult {
         revision,
