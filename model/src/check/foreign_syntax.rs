@@ -81,7 +81,7 @@ pub fn check_literal(path: &str) -> Result<(), String> {
 /// Checks the literal segments of a path template.
 ///
 /// # Errors
-/// Names the right spelling if one of them seems to be a pattern.
+/// Names the right spelling if a segment seems to be a pattern.
 pub fn check_template(path: &str) -> Result<(), String> {
     check_literal(&template::without_expressions(path)).map_err(|_| {
         format!(
@@ -91,7 +91,7 @@ pub fn check_template(path: &str) -> Result<(), String> {
     })
 }
 
-/// Checks a regular expression for paths. One that begins with `(?:` is always accepted.
+/// Checks a regular expression for paths. A leading `(?:` skips this check.
 ///
 /// # Errors
 /// Names the right spelling if it seems to be a glob, or to match only the beginning of a path.

@@ -124,7 +124,7 @@ pub struct ServerCertificate {
 impl ServerCertificate {
     /// Says why clients refuse the chain at this Unix time, apart from its expiry.
     pub fn find_fault(&self, now_s: u64) -> Option<String> {
-        // A listener of Kubernetes gives its certificate all its hosts, also those that nobody uses.
+        // A listener of Kubernetes gives its certificate all its hosts, also unused hosts.
         let hosts: &[String] = if self.name.belongs_to_controller() { &[] } else { &self.hosts };
         self.chain.as_ref()?.find_fault(hosts, now_s)
     }
