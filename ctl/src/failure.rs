@@ -107,7 +107,7 @@ impl Failure {
     }
 
     /// Adds the file and line to each of a node's errors that is about a part of the document.
-    pub(crate) fn locate(self, origins: &config_files::Origins) -> Self {
+    pub(crate) fn locate(self, origins: &model_files::Origins) -> Self {
         Self { lines: self.lines.iter().map(|error| origins.locate_error(error)).collect(), ..self }
     }
 
@@ -141,8 +141,8 @@ impl Failure {
     }
 }
 
-impl From<config_files::Error> for Failure {
-    fn from(config_files::Error { is_usage, text, lines, hint }: config_files::Error) -> Self {
+impl From<model_files::Error> for Failure {
+    fn from(model_files::Error { is_usage, text, lines, hint }: model_files::Error) -> Self {
         Self { lines, hint, ..Self::new(if is_usage { USAGE } else { REFUSED }, text) }
     }
 }

@@ -8,14 +8,14 @@ use std::{
 };
 
 use base::secret::{BYTES_MAX, Form, clean, read_file};
-use config_files::Error;
-pub(crate) use config_files::{Origins, Source, ValueOptions, document, folder, is_stdin_read, parse_text};
+use model_files::Error;
+pub(crate) use model_files::{Origins, Source, ValueOptions, document, folder, is_stdin_read, parse_text};
 
 use crate::failure::Failure;
 
 /// Reads a file, or standard input for `-`.
 pub(crate) fn read(path: &str) -> Result<String, Failure> {
-    Ok(config_files::read(path)?)
+    Ok(model_files::read(path)?)
 }
 
 /// Reads a secret from a file, or from standard input for `-`: all of it for [`Form::Text`], and

@@ -8,7 +8,7 @@ use std::{
 };
 
 use base::log_limit::LogLimit;
-use gateway::Registry;
+use gateway_proxy::Registry;
 use parking_lot::Mutex;
 use prometheus::{IntCounterVec, Opts};
 

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gateway::Gateway;
+use gateway_proxy::Gateway;
 use model::{
     AccessList, Config, Dependencies, Kind, Name, PolicyCatalog, Revision, Route, config::StoredObject,
     rollout::Reason,
@@ -340,12 +340,12 @@ mod tests {
                 affects_callers: false,
             };
             assert_eq!(
-                change.denies(&policies::standard(), &Name::new("eve").unwrap()),
+                change.denies(&policies_standard::standard(), &Name::new("eve").unwrap()),
                 new["type"] == "authorize"
             );
             let caused = harms
                 .iter()
-                .filter(|(_, harm)| change.can_cause(&config, &policies::standard(), "shop", harm));
+                .filter(|(_, harm)| change.can_cause(&config, &policies_standard::standard(), "shop", harm));
             assert_eq!(
                 caused.map(|(name, _)| *name).collect::<Vec<_>>().join(" "),
                 expected,

@@ -16,7 +16,7 @@ use base::{
     stderr::{self, Stderr},
 };
 use clap::{CommandFactory, FromArgMatches, Parser};
-use gateway::Catalog;
+use gateway_proxy::Catalog;
 use model::api::{CheckReadiness, CommonParameters, NoBody};
 use rustix::fs::Mode;
 
@@ -212,7 +212,7 @@ async fn run_node(settings: Settings, catalog: Catalog, files: Option<Files>) ->
         })?;
     }
     start_log(&settings.log, settings.log_json)?;
-    Box::pin(run::run(settings, catalog, gateway::Registry::new(), files)).await
+    Box::pin(run::run(settings, catalog, gateway_proxy::Registry::new(), files)).await
 }
 
 /// Runs a command if the settings are valid.

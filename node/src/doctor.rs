@@ -37,7 +37,7 @@ use std::{
 };
 
 use base::clock;
-use gateway::Registry;
+use gateway_proxy::Registry;
 use model::{
     NodeId,
     api::{FoundProblem, ProblemKind, Severity},

@@ -8,7 +8,7 @@ pub(crate) mod serve;
 mod watch;
 
 use clap::Args;
-use config_files::{Origins, ValueOptions};
+use model_files::{Origins, ValueOptions};
 
 /// The files of one document, with the options of `gwctl apply`.
 #[derive(Debug, Clone, Args)]
@@ -34,10 +34,10 @@ impl Files {
 
     /// Returns the merged document as JSON, or all errors with their files.
     fn read(&self) -> Result<(String, Origins), Vec<String>> {
-        match config_files::document(&self.file, &self.values) {
+        match model_files::document(&self.file, &self.values) {
             Ok((text, origins)) => Ok((text.unwrap_or_default(), origins)),
             Err(error) if !error.lines.is_empty() => Err(error.lines),
-            Err(config_files::Error { text, hint: Some(hint), .. }) => Err(vec![format!("{text}: {hint}")]),
+            Err(model_files::Error { text, hint: Some(hint), .. }) => Err(vec![format!("{text}: {hint}")]),
             Err(error) => Err(vec![error.text]),
         }
     }

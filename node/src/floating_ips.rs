@@ -14,7 +14,7 @@ use std::{
 
 use announcer::protocol::Update;
 use floating::{HandoverStep, Inputs, Machine, Obstacle, Packet, Report, Role, TICK_MS};
-use gateway::{Handovers, Registry};
+use gateway_proxy::{Handovers, Registry};
 use model::NodeId;
 use prometheus::{IntGaugeVec, Opts};
 use socket2::SockRef;

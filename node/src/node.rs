@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use gateway::{Catalog, Gateway, Lease};
+use gateway_proxy::{Catalog, Gateway, Lease};
 use model::{
     Code, Config, Revision,
     api::{JoinResult, NewCluster},
@@ -95,7 +95,7 @@ pub(crate) struct Node {
     pub(crate) settings: Settings,
     /// The policy types of this build.
     pub(crate) catalog: Catalog,
-    pub(crate) registry: gateway::Registry,
+    pub(crate) registry: gateway_proxy::Registry,
     pub(crate) descriptors: Descriptors,
     pub(crate) auth_failures: Arc<AuthFailures>,
     pub(crate) refusals: Refusals,

@@ -11,7 +11,7 @@ use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use base::clock;
 use futures::future::join_all;
-use gateway::{Gateway, WEBHOOK_TIMEOUT, Webhook, WebhookFailure};
+use gateway_proxy::{Gateway, WEBHOOK_TIMEOUT, Webhook, WebhookFailure};
 use model::{Name, NodeId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};

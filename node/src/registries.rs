@@ -6,7 +6,7 @@ mod edit;
 use std::sync::Arc;
 
 use discovery::Clients;
-use gateway::Gateway;
+use gateway_proxy::Gateway;
 
 use crate::node::Node;
 

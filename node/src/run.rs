@@ -12,7 +12,7 @@ mod start;
 use std::{ops::ControlFlow, pin::pin, sync::Arc, thread::JoinHandle, time::Duration};
 
 use anyhow::Context;
-use gateway::{AuditLog, AuditPositions, Catalog, Gateway, Registry};
+use gateway_proxy::{AuditLog, AuditPositions, Catalog, Gateway, Registry};
 use model::api::NewCluster;
 use prometheus::GaugeVec;
 use tokio::{

@@ -14,7 +14,7 @@ use std::{
 };
 
 use backup_keys::PublicKey;
-use gateway::{AccessLog, Destination};
+use gateway_proxy::{AccessLog, Destination};
 use model::{
     Name,
     cluster::Voting,
@@ -82,8 +82,8 @@ model::declare_settings! {
         /// 16,777,216. With more, the least used ones are forgotten. A key in use needs 200 to 850
         /// bytes
         pub(crate) rate_limit_keys: usize = setting(Memory, number_in(1_000..=16_777_216), "262144"),
-        pub(crate) options: gateway::Options = group(),
-        pub(crate) limits: gateway::Limits = group(),
+        pub(crate) options: gateway_proxy::Options = group(),
+        pub(crate) limits: gateway_proxy::Limits = group(),
         /// How long the node continues to accept connections after a SIGTERM, while `/readyz`
         /// already answers 503. Make this longer than the time between two health checks of your
         /// load balancer
@@ -152,8 +152,8 @@ model::declare_settings! {
 
 impl Settings {
     /// Returns the settings for a new data plane.
-    pub(crate) fn data_plane(&self, descriptors: &Descriptors) -> gateway::Settings {
-        let mut proxy = gateway::Settings::new(self.proxy);
+    pub(crate) fn data_plane(&self, descriptors: &Descriptors) -> gateway_proxy::Settings {
+        let mut proxy = gateway_proxy::Settings::new(self.proxy);
         proxy.name.clone_from(&self.name);
         proxy.listen_tls = self.proxy_tls;
         proxy.listen_tcp.clone_from(&self.tcp);

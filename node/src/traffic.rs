@@ -23,7 +23,7 @@ use std::{
 };
 
 use base::clock;
-use gateway::{Installed, Samples};
+use gateway_proxy::{Installed, Samples};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use prometheus::IntGauge;
 use tokio::sync::{Semaphore, watch};
@@ -100,7 +100,7 @@ impl Traffic {
         folder: &Path,
         bytes_max: u64,
         clocks: watch::Receiver<Clocks>,
-        registry: &gateway::Registry,
+        registry: &gateway_proxy::Registry,
     ) -> Result<Arc<Self>, prometheus::Error> {
         let disk_bytes =
             IntGauge::new("phalanx_traffic_disk_bytes", "Size of the stored traffic statistics.")?;
@@ -312,7 +312,7 @@ mod tests {
         /// The statistics of a node that has not compared its clock.
         pub(super) fn for_tests(folder: &Path) -> Arc<Self> {
             let (_, clocks) = watch::channel(Clocks::default());
-            Self::open(folder, 64 << 20, clocks, &gateway::Registry::new()).unwrap()
+            Self::open(folder, 64 << 20, clocks, &gateway_proxy::Registry::new()).unwrap()
         }
     }
 

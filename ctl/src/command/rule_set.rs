@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
 use model::Kind;
-use waf::rules::{Files, Phase, Problem, Program, RuleSet, Settings};
+use waf_engine::rules::{Files, Phase, Problem, Program, RuleSet, Settings};
 
 use crate::{command::files, failure::Failure, global::Global, output};
 

@@ -121,7 +121,7 @@ fn describe_one(node: &str, report: &AttackReport) -> String {
 /// True if the request was too large or too slow to inspect. Such requests are allowed through
 /// other policy fields, not through `except`.
 fn hit_inspection_limit(exception: &SuggestedException) -> bool {
-    exception.rules.contains(&waf::TOO_LARGE_RULE)
+    exception.rules.contains(&waf_engine::TOO_LARGE_RULE)
 }
 
 /// Formats an exception in the syntax of a policy.
@@ -222,10 +222,10 @@ mod tests {
             )
         };
         let too_large =
-            ReportedFinding { target: "REQUEST_BODY_LENGTH".into(), ..finding(waf::TOO_LARGE_RULE) };
+            ReportedFinding { target: "REQUEST_BODY_LENGTH".into(), ..finding(waf_engine::TOO_LARGE_RULE) };
         let text = explain(AttackReport { findings: vec![too_large], ..report.clone() });
         assert!(text.ends_with("To let it pass: a larger `max`, or `larger: pass`\n"), "{text}");
-        let too_slow = ReportedFinding { target: "DURATION".into(), ..finding(waf::TOO_LARGE_RULE) };
+        let too_slow = ReportedFinding { target: "DURATION".into(), ..finding(waf_engine::TOO_LARGE_RULE) };
         let text = explain(AttackReport { findings: vec![too_slow], ..report.clone() });
         assert!(text.ends_with("To let it pass: a larger `max`\n"), "{text}");
         let text = explain(report);

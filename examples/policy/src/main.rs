@@ -7,5 +7,5 @@ use webhook_policy::WebhookSignature;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> std::process::ExitCode {
-    node::main(policies::standard().with::<WebhookSignature>())
+    node::main(policies_standard::standard().with::<WebhookSignature>())
 }

@@ -147,7 +147,7 @@ impl Plan {
     /// Creates the Plan of an empty config, with the standard policy types.
     #[cfg(test)]
     pub(crate) fn empty() -> Self {
-        Self::new(policies::standard())
+        Self::new(policies_standard::standard())
     }
 
     /// Creates the Plan of an empty config with these session tickets and this compile context.

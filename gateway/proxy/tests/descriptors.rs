@@ -8,7 +8,7 @@ mod support;
 
 use std::{fs::File, os::fd::AsRawFd, time::Duration};
 
-use gateway::Settings;
+use gateway_proxy::Settings;
 use parking_lot::Mutex;
 use serde_json::json;
 use support::{

@@ -11,7 +11,6 @@ use std::{
 use base::clock;
 use boon::{SchemaIndex, Schemas};
 use bytes::Bytes;
-use gateway::Plan;
 use gateway_core::{
     message::{
         body::ResponseBody, error::ErrorResponse, matcher::Arrival, pattern::PathPattern, reason::Reason,
@@ -19,6 +18,7 @@ use gateway_core::{
     },
     support::{lease::Lease, memory::Memory, rate_limits::RateLimits},
 };
+use gateway_proxy::Plan;
 use http::{HeaderMap, HeaderValue, Method, Request, Response};
 use model::{Config, Kind, Name};
 use policy::{

@@ -16,5 +16,5 @@ fn main() -> std::process::ExitCode {
     unsafe {
         libmimalloc_sys::mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS);
     }
-    node::main(policies::standard())
+    node::main(policies_standard::standard())
 }

@@ -49,7 +49,7 @@ mod write;
 
 use std::sync::{Arc, OnceLock};
 
-use gateway::Catalog;
+use gateway_proxy::Catalog;
 use http::StatusCode;
 use model::api::{CheckLiveness, CheckReadiness, GetOpenApi, Items, ListPolicyTypes, ProbeResult};
 use serde_json::Value;
@@ -150,20 +150,21 @@ mod tests {
     #[test]
     fn the_document_has_every_operation_once_and_no_other() {
         let (mut handled, mut ids) = (BTreeSet::new(), BTreeSet::new());
-        for (method, path, operation) in operations(&openapi_document(&policies::standard())) {
+        for (method, path, operation) in operations(&openapi_document(&policies_standard::standard())) {
             assert!(!operation["summary"].as_str().unwrap().is_empty(), "{method} {path}");
             assert!(ids.insert(operation["operationId"].to_string()), "{method} {path}");
-            let mut declarations =
-                all_endpoints(&policies::standard()).iter().map(|endpoint| &endpoint.signature.declaration);
+            let mut declarations = all_endpoints(&policies_standard::standard())
+                .iter()
+                .map(|endpoint| &endpoint.signature.declaration);
             let found = declarations.position(|one| one.method == *method && one.match_path(path).is_some());
             handled.insert(found.unwrap());
         }
-        assert_eq!(handled.len(), all_endpoints(&policies::standard()).len());
+        assert_eq!(handled.len(), all_endpoints(&policies_standard::standard()).len());
     }
 
     #[test]
     fn each_placeholder_is_a_parameter_and_each_parameter_is_described() {
-        for (method, path, operation) in operations(&openapi_document(&policies::standard())) {
+        for (method, path, operation) in operations(&openapi_document(&policies_standard::standard())) {
             let mut rest = path.clone();
             for parameter in operation["parameters"].as_array().unwrap() {
                 let is_described = parameter["description"].is_string() && parameter["schema"].is_object();
@@ -178,7 +179,7 @@ mod tests {
 
     #[test]
     fn the_document_describes_parameters_and_responses() {
-        let document = openapi_document(&policies::standard());
+        let document = openapi_document(&policies_standard::standard());
         let takes = |path: &str, method: &str, name: &str| {
             let parameters = document["paths"][path][method]["parameters"].as_array().unwrap();
             parameters.iter().any(|parameter| parameter["name"] == name)
@@ -209,7 +210,7 @@ mod tests {
             let fields = value.as_object().into_iter().flat_map(Map::values);
             fields.chain(value.as_array().into_iter().flatten()).for_each(|part| check(part, document));
         }
-        let document = openapi_document(&policies::standard());
+        let document = openapi_document(&policies_standard::standard());
         check(&document, &document);
         let body = &document["paths"]["/v1/routes/{name}"]["put"]["requestBody"]["content"];
         assert_eq!(body["application/json"]["schema"]["$ref"], "#/components/schemas/Route");

@@ -92,8 +92,12 @@ async fn a_node_is_formed_and_configured_over_its_socket() {
     }
     settings.options.workers = 1;
     settings.advertise = None;
-    let running =
-        tokio::spawn(crate::run::run(settings, policies::standard(), gateway::Registry::new(), None));
+    let running = tokio::spawn(crate::run::run(
+        settings,
+        policies_standard::standard(),
+        gateway_proxy::Registry::new(),
+        None,
+    ));
     until(&data, "/healthz", StatusCode::OK).await;
 
     // Without a cluster, the error says how to form or join one.

@@ -5,7 +5,7 @@ use std::{path::Path, pin::pin, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use base::clock;
-use gateway::Registry;
+use gateway_proxy::Registry;
 use jiff::Timestamp;
 use model::{Config, Kind, cluster::Cluster};
 use parking_lot::Mutex;

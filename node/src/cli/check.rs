@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use gateway::Catalog;
+use gateway_proxy::Catalog;
 use serde_json::json;
 
 use crate::{cli::terminal::print, files::Files};

@@ -336,7 +336,7 @@ mod tests {
         let mut config = model::Config::default();
         let change = model::document::Document::read(DOCUMENT).unwrap().change(&config, false);
         config.apply(&change);
-        let warnings = gateway::Plan::new(policies::standard()).warnings(&config, &change.ops);
+        let warnings = gateway_proxy::Plan::new(policies_standard::standard()).warnings(&config, &change.ops);
         assert_eq!(warnings, Vec::<String>::new());
     }
 }

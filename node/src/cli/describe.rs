@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::{Context, bail};
 use clap::Args;
-use gateway::{Catalog, Reason, Registry};
+use gateway_proxy::{Catalog, Reason, Registry};
 use model::api::{CommonParameters, InitCluster, InitRequest};
 use serde_json::{Value, json};
 

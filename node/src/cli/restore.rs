@@ -10,7 +10,7 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use gateway::Catalog;
+use gateway_proxy::Catalog;
 use jiff::Timestamp;
 use raft::{RestoreSource, Storage};
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::OnceLock};
 
-use gateway::Catalog;
+use gateway_proxy::Catalog;
 use model::{
     Change, Config, Name, Op, PolicyCatalog, Violation,
     check::{NeedsAdmin, VIOLATIONS_MAX},
@@ -56,7 +56,7 @@ impl Admission for Checks {
                 return of_model;
             }
 
-            let mut violations = gateway::check_applied(&self.catalog, config, after, change);
+            let mut violations = gateway_proxy::check_applied(&self.catalog, config, after, change);
             // A full list may lack the errors that would prevent the installation.
             if violations.len() < VIOLATIONS_MAX {
                 let tolerated = self.catalog.review(after, &change.ops).refusals;
@@ -176,7 +176,7 @@ fn find_violations(catalog: &Catalog, config: &Config, after: &Config, change: &
                 .filter_map(|(_, message)| message.strip_prefix(violation.message.as_str()))
                 .any(|hint| hint.is_empty() || hint.starts_with(": "))
     };
-    let of_data_plane = gateway::check_applied(catalog, config, after, change);
+    let of_data_plane = gateway_proxy::check_applied(catalog, config, after, change);
     violations.extend(of_data_plane.into_iter().filter(|violation| !is_found(violation)));
     violations.sort();
     violations.dedup();
@@ -201,7 +201,11 @@ mod tests {
             put(Kind::Upstream, "orders", json!({"targets": [{"address": "10.0.0.1:80"}]})),
             put(Kind::Route, "r", json!({"upstream": "order"})),
         ];
-        let found = violations(&policies::standard(), &Config::default(), &Change { base: Revision(0), ops });
+        let found = violations(
+            &policies_standard::standard(),
+            &Config::default(),
+            &Change { base: Revision(0), ops },
+        );
         let messages: Vec<&str> = found.iter().map(|violation| violation.message.as_str()).collect();
         assert_eq!(messages, ["there is no upstream order: did you mean orders?"]);
     }
@@ -224,7 +228,7 @@ mod tests {
 
     #[test]
     fn on_partition_needs_level_2_only_for_local_on_a_quota() {
-        let checks = Checks::new(policies::standard(), Membership::default(), None);
+        let checks = Checks::new(policies_standard::standard(), Membership::default(), None);
         let level = |spec: serde_json::Value| checks.feature_level(&Command::Change(put_policy(&spec))).level;
         assert_eq!(limits("local").map(level), [1, 1, 2]);
         assert_eq!(limits("deny").map(level), [1, 1, 1]);
@@ -234,7 +238,7 @@ mod tests {
 
     #[test]
     fn a_revert_can_bring_back_on_partition_share() {
-        let catalog = policies::standard();
+        let catalog = policies_standard::standard();
         for spec in limits("share") {
             let found = violations(&catalog, &Config::default(), &put_policy(&spec));
             assert!(found.is_empty(), "{spec}: {found:?}");
@@ -243,7 +247,7 @@ mod tests {
 
     #[test]
     fn an_undo_restores_an_object_that_is_now_refused_unless_it_can_not_be_served() {
-        let checks = Checks::new(policies::standard(), Membership::default(), None);
+        let checks = Checks::new(policies_standard::standard(), Membership::default(), None);
         let wildcard = json!([{"path": {"prefix": "/admin/*"}}]);
         for (kind, spec, is_restored) in [
             (Kind::Route, json!({"match": wildcard, "respond": {"status": 403}}), true),
@@ -264,8 +268,8 @@ mod tests {
         let name = Name::new("u").unwrap();
         let doc = document::canonical(&spec);
         let change = Change { base: Revision(0), ops: vec![Op::Put { kind: Kind::Upstream, name, doc }] };
-        let catalog = policies::standard();
-        assert!(!gateway::check(&catalog, &Config::default(), &change).is_empty());
+        let catalog = policies_standard::standard();
+        assert!(!gateway_proxy::check(&catalog, &Config::default(), &change).is_empty());
         let found = violations(&catalog, &Config::default(), &change);
         let paths: Vec<&str> = found.iter().map(|violation| violation.path.as_str()).collect();
         assert_eq!(paths, ["upstreams.u.targets[0].address"], "{found:?}");

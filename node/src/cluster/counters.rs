@@ -19,7 +19,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use gateway::RateLimits;
+use gateway_proxy::RateLimits;
 use limits::{Datagram, Node, Peers, Process, Pusher, Timestamp};
 use model::{NodeId, usage::NodeProcess};
 
@@ -77,7 +77,7 @@ impl Counters {
     pub(crate) fn new(
         rates: Arc<RateLimits>,
         has_members: bool,
-        registry: &gateway::Registry,
+        registry: &gateway_proxy::Registry,
     ) -> Result<Self, prometheus::Error> {
         let mut pusher = Pusher::new(rates.limiter().clone());
         pusher.set_peers(Peers { has_members, ..Peers::default() }, Timestamp::now());

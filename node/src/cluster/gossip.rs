@@ -28,7 +28,7 @@ use std::{net::SocketAddr, path::Path, sync::Arc, time::Instant};
 
 use anyhow::Context as _;
 use base::clock;
-use gateway::Registry;
+use gateway_proxy::Registry;
 use model::{NodeId, cluster::Cluster, usage::NodeProcess};
 use parking_lot::Mutex;
 use tokio::{net::UdpSocket, sync::watch};

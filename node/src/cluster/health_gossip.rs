@@ -16,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use gateway::CheckResult;
+use gateway_proxy::CheckResult;
 use model::NodeId;
 
 use self::metrics::Metrics;
@@ -35,7 +35,7 @@ const DATAGRAMS_MAX: usize = 32;
 /// Exchanges results of health checks with other nodes. Owned by the task that reads the gossip
 /// socket.
 pub(crate) struct HealthGossip {
-    checks: Arc<gateway::Checks>,
+    checks: Arc<gateway_proxy::Checks>,
     heard: BTreeMap<NodeId, Instant>,
     /// The nodes that share checks, as last set in the data plane: this node first.
     shared: Vec<u64>,
@@ -50,8 +50,8 @@ impl HealthGossip {
     /// # Errors
     /// Fails if `registry` already has metrics with these names.
     pub(crate) fn new(
-        checks: Arc<gateway::Checks>,
-        registry: &gateway::Registry,
+        checks: Arc<gateway_proxy::Checks>,
+        registry: &gateway_proxy::Registry,
     ) -> Result<Self, prometheus::Error> {
         let now = Instant::now();
         Ok(Self {
@@ -65,7 +65,7 @@ impl HealthGossip {
     }
 
     /// The health checks of this node.
-    pub(crate) fn checks(&self) -> &Arc<gateway::Checks> {
+    pub(crate) fn checks(&self) -> &Arc<gateway_proxy::Checks> {
         &self.checks
     }
 

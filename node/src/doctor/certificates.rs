@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use gateway::{CertificateInfo, CrlInfo, Gateway, Plan};
+use gateway_proxy::{CertificateInfo, CrlInfo, Gateway, Plan};
 use model::{
     Name,
     api::{FoundProblem, ProblemKind, Severity},

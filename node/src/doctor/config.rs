@@ -79,7 +79,7 @@ pub(super) fn check_served_files(visit: &CheckContext<'_>) -> Vec<FoundProblem> 
 
 /// Returns where the installation of the newest config has panicked, if it has.
 fn panic_location(node: &Node) -> Option<String> {
-    let installed = node.with_gateway(gateway::Gateway::installed).ok()?;
+    let installed = node.with_gateway(gateway_proxy::Gateway::installed).ok()?;
     installed.borrow().panic_location.clone()
 }
 

@@ -1,6 +1,6 @@
 //! Finds the routes that depend on upstreams and policies.
 
-use gateway::Catalog;
+use gateway_proxy::Catalog;
 use model::{Config, Dependencies, Kind, Name, Route};
 
 /// The objects that each route of a config uses.
@@ -90,8 +90,8 @@ mod tests {
         });
         let mut config = Config::default();
         config.apply(&Change { base: config.revision, ops: ops.into() });
-        let routes =
-            Dependents::new(&policies::standard(), &config).routes(&[&Name::new("auth").unwrap()], &[]);
+        let routes = Dependents::new(&policies_standard::standard(), &config)
+            .routes(&[&Name::new("auth").unwrap()], &[]);
         assert_eq!(routes.iter().map(Name::as_str).collect::<Vec<_>>(), ["direct", "guarded", "required"]);
     }
 
@@ -107,7 +107,7 @@ mod tests {
             [(0, None, [1, 1]), (0, Some(Reason::Errors), [1, 0]), (3, None, [0, 1])]
         {
             config.canaries.insert(name.clone(), CanaryProgress { step, failure, ..start.clone() });
-            let dependents = Dependents::new(&policies::standard(), &config);
+            let dependents = Dependents::new(&policies_standard::standard(), &config);
             assert_eq!([&stable, &canary].map(|one| dependents.routes(&[one], &[]).len()), expected);
         }
     }

@@ -1,6 +1,6 @@
 //! Reports the upstreams that hold targets which their source has lost.
 
-use gateway::Gateway;
+use gateway_proxy::Gateway;
 use model::api::{FoundProblem, ProblemKind};
 
 use super::{CheckContext, list_names};

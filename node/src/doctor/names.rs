@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use gateway::{FailingName, Gateway, LookupFailure};
+use gateway_proxy::{FailingName, Gateway, LookupFailure};
 use model::{
     Name,
     api::{FoundProblem, ProblemKind},

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use base::clock;
-use gateway::Gateway;
+use gateway_proxy::Gateway;
 use model::{
     Name,
     api::{FoundProblem, Severity},

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use gateway::Gateway;
+use gateway_proxy::Gateway;
 use model::{
     Kind, Name,
     api::{FoundProblem, ProblemKind},

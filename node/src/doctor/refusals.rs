@@ -13,7 +13,7 @@ use std::{
 };
 
 use base::clock;
-use gateway::{ConnectionCounts, Gateway};
+use gateway_proxy::{ConnectionCounts, Gateway};
 use model::{
     Name,
     api::{FoundProblem, ProblemKind},

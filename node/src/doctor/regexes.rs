@@ -1,7 +1,7 @@
 //! Reports the regular expressions that take requests from a protected route. Up to 0.2.0 they lost
 //! against every prefix, so an upgrade can cause this without any change of the config.
 
-use gateway::{Gateway, Plan};
+use gateway_proxy::{Gateway, Plan};
 use model::{
     Revision,
     api::{FoundProblem, ProblemKind},
@@ -62,7 +62,7 @@ mod tests {
         }});
         let empty = Config::default();
         let ops = Document::read(&document.to_string()).unwrap().change(&empty, false).ops;
-        let plan = Plan::new(policies::standard()).install(&empty.with_ops(&ops)).unwrap();
+        let plan = Plan::new(policies_standard::standard()).install(&empty.with_ops(&ops)).unwrap();
 
         let subjects: Vec<String> = find(&plan).into_iter().map(|problem| problem.subject).collect();
         assert_eq!(subjects, ["reports"]);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use discovery::Failure;
-use gateway::{Gateway, NoInstance};
+use gateway_proxy::{Gateway, NoInstance};
 use model::{
     Name,
     api::{FoundProblem, ProblemKind},

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use gateway::{FailingTarget, Gateway, TargetFault};
+use gateway_proxy::{FailingTarget, Gateway, TargetFault};
 use model::{Kind, Name, Revision, Route, Upstream, api::FoundProblem};
 use raft::Past;
 use serde::de::DeserializeOwned;

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use gateway::{Gateway, SinkState};
+use gateway_proxy::{Gateway, SinkState};
 use model::{
     Name,
     api::{FoundProblem, ProblemKind},

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use gateway::{Catalog, Gateway};
+use gateway_proxy::{Catalog, Gateway};
 use model::{
     Change, Config, Kind, Name, Op, Revision, Violation,
     api::{FoundProblem, ProblemKind},
@@ -145,7 +145,7 @@ fn problem(violation: &Violation, fault: &str, clients: &str) -> FoundProblem {
 
 #[cfg(test)]
 mod tests {
-    use gateway::Plan;
+    use gateway_proxy::Plan;
     use model::document::Document;
 
     use super::*;
@@ -163,7 +163,7 @@ routes:
 
     #[test]
     fn a_refused_stored_route_is_served_blocks_no_other_change_and_is_named_until_its_repair() {
-        let catalog = policies::standard();
+        let catalog = policies_standard::standard();
         let mut progress = Progress::default();
         let mut subjects = |config: &Config| -> Vec<String> {
             progress.advance(&catalog, config).into_iter().map(|problem| problem.subject).collect()

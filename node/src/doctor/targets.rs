@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use gateway::{FailingName, FailingTarget, Gateway, TargetFault};
+use gateway_proxy::{FailingName, FailingTarget, Gateway, TargetFault};
 use model::{
     Name,
     api::{FoundProblem, ProblemKind},

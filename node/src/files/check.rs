@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use gateway::{Catalog, Plan};
+use gateway_proxy::{Catalog, Plan};
 use model::{
     Config, Kind, Name, Op, Violation,
     check::outside_references,
@@ -92,7 +92,7 @@ mod tests {
         let path = folder.path().join("a.yaml");
         std::fs::write(&path, text).unwrap();
         let files = Files { file: vec![path.display().to_string()], values: Default::default() };
-        let mut report = files.check(&policies::standard());
+        let mut report = files.check(&policies_standard::standard());
         let prefix = format!("{}/", folder.path().display());
         report.errors.iter_mut().for_each(|error| *error = error.replace(&prefix, ""));
         report

@@ -83,7 +83,7 @@ async fn apply(
     node: &Arc<Node>,
     config: &Config,
     files: &Files,
-    read: Result<(String, config_files::Origins), Vec<String>>,
+    read: Result<(String, model_files::Origins), Vec<String>>,
     trigger: Trigger,
 ) -> Result<(), Failure> {
     let invalid_at = Some(config.revision);

@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use anyhow::{anyhow, bail, ensure};
 use base::contexts::{self, Context};
-use gateway::{Catalog, Gateway};
+use gateway_proxy::{Catalog, Gateway};
 use model::{
     Config, Op, Revision,
     cluster::{Cluster, ClusterChange, Role},

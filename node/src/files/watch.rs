@@ -49,7 +49,7 @@ impl Watcher {
     pub(super) fn poll(&mut self) {
         let mut problems = Vec::new();
         let listed =
-            self.paths.iter().filter_map(|path| config_files::folder::files(path, &mut problems).ok());
+            self.paths.iter().filter_map(|path| model_files::folder::files(path, &mut problems).ok());
         let files: Vec<String> = listed.flatten().collect();
         self.track_writers(&files);
         let stamp = |path: String| {

@@ -13,7 +13,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use gateway::Gateway;
+use gateway_proxy::Gateway;
 use model::{Name, NodeId};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;

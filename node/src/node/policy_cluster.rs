@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use gateway::Gateway;
+use gateway_proxy::Gateway;
 use model::{
     Code, Config, NodeId, Op, Outcome, Revision,
     api::{ExplainRequest, Explanation},

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use gateway::{MatchedNames, RecentRequest, TapBatch, TapError};
+use gateway_proxy::{MatchedNames, RecentRequest, TapBatch, TapError};
 use model::{
     Name,
     api::{FailedRequest, ListFailedRequests, PolicyCounts, RefusedAttempt, TapFilter, TargetHealthReport},

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use base::clock;
-use gateway::Registry;
+use gateway_proxy::Registry;
 use model::{api::RefusedAttempt, event::Action};
 use parking_lot::Mutex;
 use prometheus::{IntCounterVec, Opts};

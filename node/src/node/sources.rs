@@ -12,7 +12,7 @@ use std::{
 };
 
 use base::backoff::Backoff;
-use gateway::{Resolution, Source, SourceAnswers, Sources};
+use gateway_proxy::{Resolution, Source, SourceAnswers, Sources};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 

@@ -3,7 +3,7 @@
 use std::{num::NonZeroU64, sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream::FuturesUnordered};
-use gateway::Gateway;
+use gateway_proxy::Gateway;
 use model::{NodeId, Revision};
 use raft::Past;
 use serde::{Deserialize, Serialize};

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use discovery::controller::{self, Cluster, Controllers, Rejection};
-use gateway::Gateway;
+use gateway_proxy::Gateway;
 use model::{Change, Code, Config, Name, NodeId, Op, Outcome, Revision, Violation};
 use tokio::{sync::watch, time::sleep};
 

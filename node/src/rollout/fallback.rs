@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use gateway::{DefaultCheck, Gateway, MatchedNames, RecentRequest};
+use gateway_proxy::{DefaultCheck, Gateway, MatchedNames, RecentRequest};
 use model::{
     Config, Dependencies, Kind, Name, Objects, PolicyCatalog, Revision, Route, Upstream,
     rollout::ResponseCounts,
@@ -271,8 +271,8 @@ mod tests {
         let now = old.with_ops(&[change]);
         assert!(old.unreadable.is_empty() && now.unreadable.is_empty());
 
-        let checks =
-            Revert { now: &now, old: &old, moves }.checks(&policies::standard(), &["dead".to_owned()]);
+        let checks = Revert { now: &now, old: &old, moves }
+            .checks(&policies_standard::standard(), &["dead".to_owned()]);
         checks.keys().map(Name::as_str).collect()
     }
 

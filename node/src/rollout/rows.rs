@@ -107,8 +107,12 @@ mod tests {
         ] {
             let after = apply(&before, &[(kind, name, spec)]);
             let changed = [(kind, Name::new(name).unwrap())].into();
-            let touched =
-                Dependencies::affected(Kind::Route, changed, [&before, &after], &policies::standard());
+            let touched = Dependencies::affected(
+                Kind::Route,
+                changed,
+                [&before, &after],
+                &policies_standard::standard(),
+            );
             assert_eq!(Vec::from_iter(touched.iter().map(Name::as_str)), [expected], "{kind}");
         }
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use gateway::Gateway;
+use gateway_proxy::Gateway;
 use tokio::signal::unix::Signal;
 
 use crate::node::Node;

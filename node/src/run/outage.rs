@@ -3,7 +3,7 @@
 use std::{ops::ControlFlow, sync::Arc};
 
 use anyhow::Context;
-use gateway::{Catalog, Gateway};
+use gateway_proxy::{Catalog, Gateway};
 use raft::Storage;
 use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 use tokio_util::sync::CancellationToken;
@@ -43,7 +43,7 @@ pub(super) async fn serve_last_config(
     let (_config, configs) = watch::channel(Arc::new(config));
     let mut proxy = settings.data_plane(&descriptors);
     proxy.source_answers = sources::load(&settings.data);
-    let gateway = Gateway::start(proxy, catalog.clone(), configs, &gateway::Registry::new())
+    let gateway = Gateway::start(proxy, catalog.clone(), configs, &gateway_proxy::Registry::new())
         .with_context(|| format!("serve clients on {}", settings.proxy))?;
     let stop = CancellationToken::new();
     let listener = TcpListener::bind(settings.admin).await;

@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::Context;
-use gateway::{Catalog, Gateway, Registry};
+use gateway_proxy::{Catalog, Gateway, Registry};
 use parking_lot::Mutex;
 use raft::Storage;
 use tokio::sync::watch;
@@ -101,7 +101,7 @@ pub(super) async fn start(
     let lease = proxy.lease.clone();
     let counters = share_rate_limits(&mut proxy, &settings, &storage, &registry)?;
     let challenges = proxy.challenges.clone();
-    let audit_log = watch::Sender::new(gateway::AuditLog::default());
+    let audit_log = watch::Sender::new(gateway_proxy::AuditLog::default());
     proxy.audit_log = audit_log.subscribe();
     let audit_delivered = proxy.audit_delivered.clone();
     let clocks = watch::Sender::new(Clocks::default());
@@ -225,13 +225,13 @@ pub(super) async fn start(
 
 /// Gives the data plane its rate limits. Returns the counters that gossip shares.
 fn share_rate_limits(
-    proxy: &mut gateway::Settings,
+    proxy: &mut gateway_proxy::Settings,
     settings: &Settings,
     storage: &Storage,
     registry: &Registry,
 ) -> anyhow::Result<Counters> {
     let seed = u64::from_be_bytes(tokens::random());
-    let rates = gateway::RateLimits::new(limits::Settings { keys: settings.rate_limit_keys, seed });
+    let rates = gateway_proxy::RateLimits::new(limits::Settings { keys: settings.rate_limit_keys, seed });
     let has_members = storage.cluster().borrow().nodes.len() > 1;
     let counters = Counters::new(rates.clone(), has_members, registry).context("metrics of rate limits")?;
 

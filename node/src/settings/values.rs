@@ -9,7 +9,7 @@ use std::{
 use announcer::protocol::{TIMEOUT, TIMEOUT_MAX};
 use backup_keys::PublicKey;
 use base::secret::{self, Form};
-use gateway::Destination;
+use gateway_proxy::Destination;
 use model::{
     Name,
     settings::parse::{Parser, duration, from_str, one_of, path, size, text},

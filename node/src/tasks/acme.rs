@@ -23,7 +23,7 @@ mod target;
 use std::{sync::Arc, time::Duration};
 
 use base::clock;
-use gateway::{Challenges, outside::Connector};
+use gateway_proxy::{Challenges, outside::Connector};
 use model::orders::OrderChange;
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 use tokio::task::JoinSet;

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use gateway::{AuditLog, AuditPositions};
+use gateway_proxy::{AuditLog, AuditPositions};
 use model::cluster::ClusterChange;
 use raft::{Consensus, History, Role};
 use tokio::sync::watch;

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use base::clock;
-use gateway::CertificateInfo;
+use gateway_proxy::CertificateInfo;
 use model::{Certificate, Config, Name, Objects};
 
 use crate::{background::every, cluster::member::Member};

@@ -8,7 +8,7 @@ use std::{
 
 use base::clock;
 use futures::future::join_all;
-use gateway::Registry;
+use gateway_proxy::Registry;
 use limits::{Limiter, Timestamp};
 use model::NodeId;
 use policy::cluster::ANSWER_TIMEOUT;

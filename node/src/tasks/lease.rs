@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use gateway::{Lease, Moment};
+use gateway_proxy::{Lease, Moment};
 use model::Revision;
 use raft::Consensus;
 use tokio::sync::watch;

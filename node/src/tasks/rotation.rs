@@ -8,7 +8,7 @@ use aws_lc_rs::{
     signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair},
 };
 use base::{clock, hex};
-use gateway::Catalog;
+use gateway_proxy::Catalog;
 use model::{
     Config, Kind, Name, Op, Policy, PolicyCatalog, Revision, RotatingKey,
     cluster::Secret,
@@ -192,7 +192,7 @@ mod tests {
         let op = Op::Put { kind: Kind::Policy, name, doc: policy.as_bytes().into() };
         config.apply(&Change { base: config.revision, ops: vec![op] });
         let rotate_all = |config: &mut Config, now| {
-            let ops = rotate(&policies::standard(), config, |_| true, now);
+            let ops = rotate(&policies_standard::standard(), config, |_| true, now);
             config.apply(&Change { base: config.revision, ops });
             assert!(config.unreadable.is_empty());
             config.rotating_keys.values().map(|key| key.spec.clone()).collect::<Vec<_>>()

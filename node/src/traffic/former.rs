@@ -22,7 +22,7 @@ use crate::cluster::clocks::Clocks;
 pub(crate) fn copy_own_days(folder: &Path, id: NodeId, name: &str) -> anyhow::Result<()> {
     let (_, clocks) = watch::channel(Clocks::default());
     // The node applies its `traffic_disk` when it starts.
-    let traffic = Traffic::open(folder, u64::MAX, clocks, &gateway::Registry::new())?;
+    let traffic = Traffic::open(folder, u64::MAX, clocks, &gateway_proxy::Registry::new())?;
     traffic.store.close_hours(clock::unix_s());
     for day in traffic.own_days(id) {
         if let Some(summary) = traffic.load_day(id, name, day) {

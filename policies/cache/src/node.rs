@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use cache::Unstorable;
+use cache_engine::Unstorable;
 use policy::{
     InstalledPolicies, Memory,
     support::{Limits, millis},

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cache::status::CACHE_STATUS;
+use cache_engine::status::CACHE_STATUS;
 use policy::{
     BuildContext, BuildResult, Declaration, Error, Exchange, LogField, Policy, PolicyType, Refusal, Review,
     Shadow, Stage, StartContext, StateMap, Verdict, Violations,

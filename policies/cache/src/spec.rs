@@ -4,7 +4,7 @@ mod ttl;
 
 use std::time::Duration;
 
-use cache::{Cookies, Rules};
+use cache_engine::{Cookies, Rules};
 use http::HeaderName;
 use policy::{Dependence, OneOrList, Review, Violations, message::changes};
 use schemars::JsonSchema;

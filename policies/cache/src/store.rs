@@ -145,7 +145,7 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
-    use cache::Unstorable;
+    use cache_engine::Unstorable;
 
     use super::*;
 

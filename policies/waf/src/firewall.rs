@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use ::waf::{
+use model::Name;
+use policy::stats::PolicyStats;
+use waf_engine::{
     Unclear,
     rules::{Exception, Program},
 };
-use model::Name;
-use policy::stats::PolicyStats;
 
 use crate::log::AttackLog;
 
@@ -49,8 +49,8 @@ pub(crate) struct Exceptions {
 impl Exceptions {
     pub(crate) fn new(all: Vec<Exception>) -> Self {
         Self {
-            tolerates_heads: ::waf::unclear_head(Unclear::Malformed(""), &all).is_none(),
-            tolerates_bodies: ::waf::unclear_body(Unclear::Malformed(""), &all).is_none(),
+            tolerates_heads: waf_engine::unclear_head(Unclear::Malformed(""), &all).is_none(),
+            tolerates_bodies: waf_engine::unclear_body(Unclear::Malformed(""), &all).is_none(),
             all: all.into(),
         }
     }

@@ -10,13 +10,13 @@ mod turns;
 
 use std::sync::Arc;
 
-use ::waf::{Head, Unclear, request::Request};
 use http::{StatusCode, header};
 use model::{
     Code,
     api::{ReportedFinding, WafOutcome},
 };
 use policy::{Content, Declaration, Exchange, LogField, Policy, Reason, Refusal, Verdict};
+use waf_engine::{Head, Unclear, request::Request};
 
 use self::{
     body::BodyNeed,

@@ -5,10 +5,10 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use ::waf::rules::{Files, Phase, Problem, Program, RuleSet, Scratch, Settings};
 use model::FileSet;
 use parking_lot::Mutex;
 use policy::support::unpack;
+use waf_engine::rules::{Files, Phase, Problem, Program, RuleSet, Scratch, Settings};
 
 /// The highest paranoia level, which enables all rules.
 pub(super) const PARANOIA_MAX: u8 = 4;

@@ -1,10 +1,10 @@
 //! The config of the policy.
 
-use ::waf::{CRITICAL, rules::Exception};
 use model::Name;
 use policy::Violations;
 use schemars::JsonSchema;
 use serde::Deserialize;
+use waf_engine::{CRITICAL, rules::Exception};
 
 use crate::{firewall::Exceptions, programs::PARANOIA_MAX};
 

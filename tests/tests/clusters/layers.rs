@@ -19,9 +19,9 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("backup-keys", &[]),
     ("yaml", &[]),
     ("model", &["base", "yaml"]),
-    ("config-files", &["model", "yaml"]),
+    ("model-files", &["model", "yaml"]),
     ("kubernetes", &["model"]),
-    ("cache", &["base"]),
+    ("cache-engine", &["base"]),
     ("limits", &["base"]),
     ("floating", &[]),
     ("expression", &["base"]),
@@ -29,7 +29,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("formats", &["expression"]),
     ("transcode", &[]),
     ("contract", &["base", "expression", "panics", "yaml"]),
-    ("waf", &[]),
+    ("waf-engine", &[]),
     (
         "gateway-core",
         &["base", "expression", "formats", "limits", "model", "panics", "resolver", "send-batch", "traffic"],
@@ -37,7 +37,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("upstream", &["base", "gateway-core", "limits", "model", "panics", "resolver"]),
     ("policy", &["base", "expression", "gateway-core", "model", "panics"]),
     (
-        "gateway",
+        "gateway-proxy",
         &[
             "base",
             "expression",
@@ -53,9 +53,9 @@ const LAYERS: &[(&str, &[&str])] = &[
             "upstream",
         ],
     ),
-    ("testkit", &["base", "gateway", "gateway-core", "model", "policy"]),
+    ("testkit", &["base", "gateway-proxy", "gateway-core", "model", "policy"]),
     ("policies-auth", &["base", "expression", "model", "panics", "policy"]),
-    ("policies-cache", &["base", "expression", "model", "panics", "policy", "cache"]),
+    ("policies-cache", &["base", "expression", "model", "panics", "policy", "cache-engine"]),
     ("policies-ext-proc", &["model", "panics", "policy"]),
     ("policies-http", &["base", "expression", "model", "panics", "policy"]),
     ("policies-limits", &["base", "expression", "model", "panics", "policy", "limits"]),
@@ -64,9 +64,9 @@ const LAYERS: &[(&str, &[&str])] = &[
         "policies-transform",
         &["base", "expression", "model", "panics", "policy", "contract", "formats", "transcode"],
     ),
-    ("policies-waf", &["base", "expression", "model", "panics", "policy", "waf"]),
+    ("policies-waf", &["base", "expression", "model", "panics", "policy", "waf-engine"]),
     (
-        "policies",
+        "policies-standard",
         &[
             "policies-auth",
             "policies-cache",
@@ -88,7 +88,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("raft", &["base", "cluster-proto", "journal", "model", "panics", "resolver"]),
     ("announcer", &["base", "floating"]),
     ("discovery", &["base", "gateway-core", "kubernetes", "model", "panics", "resolver", "upstream"]),
-    ("ctl", &["backup-keys", "base", "config-files", "import", "model", "resolver", "waf", "yaml"]),
+    ("ctl", &["backup-keys", "base", "model-files", "import", "model", "resolver", "waf-engine", "yaml"]),
     (
         "node",
         &[
@@ -96,10 +96,10 @@ const LAYERS: &[(&str, &[&str])] = &[
             "backup-keys",
             "base",
             "cluster-proto",
-            "config-files",
+            "model-files",
             "discovery",
             "floating",
-            "gateway",
+            "gateway-proxy",
             "journal",
             "limits",
             "model",
@@ -111,8 +111,8 @@ const LAYERS: &[(&str, &[&str])] = &[
             "yaml",
         ],
     ),
-    ("gwnode", &["node", "policies"]),
-    ("webhook-policy", &["model", "node", "policies", "policy"]),
+    ("gwnode", &["node", "policies-standard"]),
+    ("webhook-policy", &["model", "node", "policies-standard", "policy"]),
     ("tests", &["limits", "yaml"]),
     ("chaos", &["tests"]),
     ("xtask", &["send-batch"]),
@@ -126,21 +126,21 @@ const LAYERS: &[(&str, &[&str])] = &[
             "expression",
             "floating",
             "formats",
-            "gateway",
+            "gateway-proxy",
             "gateway-core",
             "import",
             "journal",
             "limits",
             "model",
             "node",
-            "policies",
+            "policies-standard",
             "policies-auth",
             "policies-ext-proc",
             "policies-limits",
             "raft",
             "traffic",
             "transcode",
-            "waf",
+            "waf-engine",
             "yaml",
         ],
     ),
@@ -151,15 +151,15 @@ const LAYERS: &[(&str, &[&str])] = &[
             "contract",
             "expression",
             "formats",
-            "gateway",
+            "gateway-proxy",
             "gateway-core",
             "limits",
             "model",
-            "policies",
+            "policies-standard",
             "tests",
             "traffic",
             "upstream",
-            "waf",
+            "waf-engine",
         ],
     ),
 ];
@@ -175,7 +175,7 @@ const OWNED: [(&str, &[&str]); 10] = [
     ("hickory-resolver", &["resolver"]),
     ("tonic", &["cluster-proto", "node", "raft"]),
     ("prost", &["cluster-proto", "fuzz", "journal", "policies-ext-proc", "raft", "traffic"]),
-    // `waf` only implements the traits with which quick-xml reads. A test below checks that.
+    // `waf-engine` only implements the traits with which quick-xml reads. A test below checks that.
     (
         "tokio",
         &[
@@ -183,7 +183,7 @@ const OWNED: [(&str, &[&str]); 10] = [
             "ctl",
             "discovery",
             "fuzz",
-            "gateway",
+            "gateway-proxy",
             "gateway-core",
             "microbench",
             "node",
@@ -199,7 +199,7 @@ const OWNED: [(&str, &[&str]); 10] = [
             "resolver",
             "testkit",
             "upstream",
-            "waf",
+            "waf-engine",
         ],
     ),
 ];
@@ -248,7 +248,10 @@ fn every_crate_keeps_to_its_layer() {
 #[test]
 fn built_in_policies_may_use_only_the_interface_that_users_have() {
     for (krate, may) in LAYERS.iter().filter(|(name, _)| name.starts_with("policies-")) {
-        assert!(!may.iter().any(|other| ["gateway", "gateway-core", "upstream"].contains(other)), "{krate}");
+        assert!(
+            !may.iter().any(|other| ["gateway-proxy", "gateway-core", "upstream"].contains(other)),
+            "{krate}"
+        );
     }
 }
 
@@ -256,10 +259,14 @@ fn built_in_policies_may_use_only_the_interface_that_users_have() {
 fn a_dependency_on_a_higher_layer_is_found() {
     let uses =
         |krate: &str, other: &str| Uses::from([(krate.to_owned(), BTreeSet::from([other.to_owned()]))]);
-    assert_eq!(violations(&uses("gateway", "model")).len(), 0);
-    for (krate, other) in
-        [("gateway", "raft"), ("model", "gateway"), ("node", "sled"), ("ctl", "tonic"), ("new", "model")]
-    {
+    assert_eq!(violations(&uses("gateway-proxy", "model")).len(), 0);
+    for (krate, other) in [
+        ("gateway-proxy", "raft"),
+        ("model", "gateway-proxy"),
+        ("node", "sled"),
+        ("ctl", "tonic"),
+        ("new", "model"),
+    ] {
         assert_eq!(violations(&uses(krate, other)).len(), 1, "{krate} -> {other}");
     }
 }
@@ -322,7 +329,7 @@ fn a_circle_is_found_through_any_kind_of_path() {
     }
 }
 
-/// The layers of the package `gateway`, from top to bottom. A layer uses only the layers below it.
+/// The layers of the package `gateway-proxy`, from top to bottom. A layer uses only the layers below it.
 const GATEWAY_LAYERS: &[&str] = &["gateway", "server", "proxy", "settings", "plan", "test_faults"];
 
 /// Returns the imports that do not lead to a lower layer. Fuzzing may use all layers.

@@ -5,7 +5,7 @@
 
 use std::{fs, path::Path};
 
-use gateway::Plan;
+use gateway_proxy::Plan;
 use import::{Imported, Options};
 use model::Kind;
 
@@ -50,7 +50,7 @@ fn check_document(name: &str, imported: &Imported) {
 
 fn check_routes(name: &str, imported: &Imported) {
     let config = config(&imported.document, &REFERENCES);
-    let plan = Plan::new(policies::standard()).install(&config).unwrap();
+    let plan = Plan::new(policies_standard::standard()).install(&config).unwrap();
     let requests = fs::read_to_string(Path::new(CASES).join(format!("{name}.requests"))).unwrap();
     for line in requests.lines().filter(|line| !line.starts_with('#')) {
         let (request, want) = line.split_once(" -> ").unwrap();

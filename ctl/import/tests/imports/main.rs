@@ -13,7 +13,7 @@ mod raw_paths;
 mod traefik_setups;
 mod usual_setups;
 
-use gateway::Plan;
+use gateway_proxy::Plan;
 use model::{Change, Config, Kind, Name, Op, api::ExplainRequest, document::Document};
 
 /// Returns the config of a valid document. Objects that the document only refers to are created.
@@ -27,8 +27,8 @@ fn config(document: &str, references: &[(Kind, &str, &str)]) -> Config {
     };
     config.apply(&Change { base: config.revision, ops: references.iter().map(put).collect() });
     let change = document.change(&config, false);
-    assert_eq!(model::check::check(&config, &change, &policies::standard()), []);
-    assert_eq!(gateway::check(&policies::standard(), &config, &change), []);
+    assert_eq!(model::check::check(&config, &change, &policies_standard::standard()), []);
+    assert_eq!(gateway_proxy::check(&policies_standard::standard(), &config, &change), []);
     config.apply(&change);
     config
 }

@@ -1,6 +1,6 @@
 //! Compares the routes of random locations with the location that nginx chooses.
 
-use gateway::Plan;
+use gateway_proxy::Plan;
 use import::Options;
 use proptest::prelude::*;
 
@@ -58,7 +58,7 @@ fn check(locations: &[Location], paths: &[String]) -> Result<(), TestCaseError> 
         text.push_str(&format!("location {kind} \"{path}\" {{ proxy_pass http://t{at}:80; }}\n"));
     }
     let imported = import::nginx("n", &(text + "}"), &|_: &str| Vec::new(), &Options::default()).unwrap();
-    let plan = Plan::new(policies::standard()).install(&config(&imported.document, &[])).unwrap();
+    let plan = Plan::new(policies_standard::standard()).install(&config(&imported.document, &[])).unwrap();
     for path in paths {
         let route = route(&plan, "GET", &format!("http://a.example{path}"));
         let got = route.as_ref().map(|name| &imported.value["routes"][name.as_str()]);

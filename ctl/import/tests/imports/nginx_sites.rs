@@ -1,6 +1,6 @@
 //! Common lines in configs of nginx, which must neither close a site nor change it silently.
 
-use gateway::Plan;
+use gateway_proxy::Plan;
 use import::{Effect, Imported, Options};
 use serde_json::{Value, json};
 
@@ -23,7 +23,7 @@ fn site(more: &str) -> Imported {
 
 /// Returns the route for a URL without its scheme, or null.
 fn get(imported: &Imported, url: &str) -> Value {
-    let plan = Plan::new(policies::standard()).install(&config(&imported.document, &[])).unwrap();
+    let plan = Plan::new(policies_standard::standard()).install(&config(&imported.document, &[])).unwrap();
     let name = route(&plan, "GET", &format!("http://{url}"));
     name.map_or(Value::Null, |name| imported.value["routes"][name.as_str()].clone())
 }

@@ -158,7 +158,7 @@ mod tests {
             put(Kind::Route, "shop", &json!({"upstream": "a"})),
         ]);
         let split = |second: Value| json!({"upstreams": [{"upstream": "a"}, second]});
-        let catalog = policies::standard();
+        let catalog = policies_standard::standard();
 
         for (kind, spec, expected) in [
             (Kind::Route, split(json!({"upstream": "plain"})), "give upstream plain `sticky`"),

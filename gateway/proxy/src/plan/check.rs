@@ -241,7 +241,7 @@ mod tests {
     use super::*;
 
     fn check(config: &Config, change: &Change) -> Vec<Violation> {
-        super::check(&policies::standard(), config, change)
+        super::check(&policies_standard::standard(), config, change)
     }
 
     fn put(kind: Kind, name: &str, doc: &str) -> Op {
@@ -381,8 +381,11 @@ mod tests {
                 assert!(violations.iter().all(|one| !one.message.contains("hush")), "{violations:?}");
             }
             let ops = vec![Op::Delete { kind: Kind::Secret, name: Name::new("s").unwrap() }];
-            let violations =
-                model::check::check(&config, &Change { base: config.revision, ops }, &policies::standard());
+            let violations = model::check::check(
+                &config,
+                &Change { base: config.revision, ops },
+                &policies_standard::standard(),
+            );
             assert!(violations[0].message.contains(&format!("still used by {path}")), "{violations:?}");
         }
     }

@@ -124,7 +124,7 @@ mod tests {
         let route = json!({"policies": names, "respond": {"status": 200}, "response": response});
         let document = json!({"version": 1, "policies": policies, "routes": {"r": route}});
         let change = Document::read(&document.to_string()).unwrap().change(&Config::default(), false);
-        let violations = crate::check(&policies::standard(), &Config::default(), &change);
+        let violations = crate::check(&policies_standard::standard(), &Config::default(), &change);
         violations.iter().map(ToString::to_string).collect()
     }
 

@@ -95,8 +95,9 @@ mod tests {
             let mut config = Config::default();
             let change = Document::read(&document.to_string()).unwrap().change(&config, false);
             config.apply(&change);
-            let found =
-                Plan::new(policies::standard().with::<Silent>()).warnings(&config, &change.ops).concat();
+            let found = Plan::new(policies_standard::standard().with::<Silent>())
+                .warnings(&config, &change.ops)
+                .concat();
             assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{route}: {found}");
         }
     }

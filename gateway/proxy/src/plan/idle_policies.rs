@@ -112,7 +112,7 @@ mod tests {
         let config = Config::default();
         let ops = Document::read(&document.to_string()).unwrap().change(&config, false).ops;
 
-        let found = Plan::new(policies::standard()).warnings(&config.with_ops(&ops), &ops).concat();
+        let found = Plan::new(policies_standard::standard()).warnings(&config.with_ops(&ops), &ops).concat();
         assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{routes}: {found}");
     }
 

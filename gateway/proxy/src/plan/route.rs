@@ -442,7 +442,7 @@ mod tests {
             Some((model::Kind::Policy, name.as_str(), doc))
         });
         let config = testkit::config(&policies.collect::<Vec<_>>());
-        let kinds = PolicyKinds { catalog: &policies::standard(), config: &config };
+        let kinds = PolicyKinds { catalog: &policies_standard::standard(), config: &config };
         CompiledRoute::compile(&Name::new("r").unwrap(), &entry, &config.requirements, &kinds)
     }
 

@@ -86,7 +86,8 @@ mod tests {
             });
             let mut config = Config::default();
             config.apply(&Change { base: config.revision, ops: ops.to_vec() });
-            let found = warnings(&policies::standard(), &config, &ops.iter().map(Op::target).collect());
+            let found =
+                warnings(&policies_standard::standard(), &config, &ops.iter().map(Op::target).collect());
             assert_eq!(found.len(), count, "{found:?}");
         }
     }

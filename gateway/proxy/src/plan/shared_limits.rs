@@ -74,7 +74,7 @@ mod tests {
             });
             let mut config = Config::default();
             config.apply(&Change { base: config.revision, ops: ops.to_vec() });
-            let found = Plan::new(policies::standard()).warnings(&config, &ops).concat();
+            let found = Plan::new(policies_standard::standard()).warnings(&config, &ops).concat();
             assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{limit}: {found}");
         }
     }

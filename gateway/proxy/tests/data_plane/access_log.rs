@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use crate::support::{settings, start, wait_until, with, with_timeout};
-use gateway::{AccessLog, Destination};
+use gateway_proxy::{AccessLog, Destination};
 use model::Kind;
 use serde_json::{Value, json};
 

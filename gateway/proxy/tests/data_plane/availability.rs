@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use gateway::DefaultCheck;
+use gateway_proxy::DefaultCheck;
 use model::{
     Config, Kind, Name,
     registry::{Instance, Readiness},

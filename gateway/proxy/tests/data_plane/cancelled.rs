@@ -19,7 +19,7 @@ use crate::support::{
     holding::HoldingOrigin,
     ok, settings, start_with_upstream, wait_until, with_timeout,
 };
-use gateway::Settings;
+use gateway_proxy::Settings;
 use model::Kind;
 use serde_json::json;
 use tokio::{

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::support::{
     Client, Origin, TestGateway, header, ok, settings, start_with_upstream, status, wait_until,
 };
-use gateway::Settings;
+use gateway_proxy::Settings;
 use serde_json::json;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},

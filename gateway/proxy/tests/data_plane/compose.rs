@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use gateway::{AccessLog, Destination};
+use gateway_proxy::{AccessLog, Destination};
 use model::Kind;
 use serde_json::{Value, json};
 use tokio::{
@@ -507,7 +507,7 @@ paths:
         "a": step("/users/1"), "b": step("/users/2"), "c": step("/users/ann"), "d": step("/unknown"),
         "e": post("{'item': 1}"), "f": post("{'other': 1}"),
     });
-    let files = gateway::pack(&[("shop.yaml".to_owned(), document.to_owned())].into()).unwrap();
+    let files = gateway_proxy::pack(&[("shop.yaml".to_owned(), document.to_owned())].into()).unwrap();
     let gateway = start(
         settings(),
         &[

@@ -4,7 +4,7 @@
 use std::sync::{Arc, mpsc::sync_channel};
 
 use bytes::Bytes;
-use gateway::{AccessLog, Destination, Gateway};
+use gateway_proxy::{AccessLog, Destination, Gateway};
 use http::Response;
 use model::{Config, Kind};
 use policy::{
@@ -130,7 +130,7 @@ async fn check(response: &'static str, timeout: Value, is_buffered: bool, leaves
             (Kind::Route, "r", json!({"upstream": "u", "policies": ["p"]})),
         ];
         let (_config, receiver) = watch::channel(Arc::new(with(&Config::default(), &objects)));
-        let (catalog, registry) = (Catalog::default().with::<Metered>(), gateway::Registry::new());
+        let (catalog, registry) = (Catalog::default().with::<Metered>(), gateway_proxy::Registry::new());
         let gateway = Gateway::start(settings, catalog, receiver, &registry).unwrap();
         let _client = send(&gateway, &origin, is_http2, leaves).await;
 

@@ -5,7 +5,7 @@ mod processor;
 
 use std::sync::Arc;
 
-use gateway::trial;
+use gateway_proxy::trial;
 use model::{Config, Kind, api::TrialRequest, config::Secrets, document::Document};
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
@@ -409,7 +409,7 @@ async fn a_trial_calls_the_processor() {
     let config = rig.gateway.config.borrow().as_ref().clone();
     let request =
         TrialRequest { method: "GET".to_owned(), url: "http://h/a".to_owned(), ..TrialRequest::default() };
-    let running = Box::pin(trial::run(settings(), policies::standard(), config, &request));
+    let running = Box::pin(trial::run(settings(), policies_standard::standard(), config, &request));
     let answering = async {
         let mut call = rig.processor.call().await;
         call.reply(REQUEST_HEADERS, &set_headers(&[(":path", "/b")])).await;
@@ -429,7 +429,7 @@ fn the_upstream_of_a_processor_needs_http2() {
         "policies": {"p": {"type": "ext-proc", "upstream": "u"}},
     });
     let change = Document::read(&document.to_string()).unwrap().change(&Config::default(), false);
-    let violations = gateway::check(&policies::standard(), &Config::default(), &change);
+    let violations = gateway_proxy::check(&policies_standard::standard(), &Config::default(), &change);
     let paths: Vec<&str> = violations.iter().map(|violation| violation.path.as_str()).collect();
     assert_eq!(paths, ["upstreams.u.protocol"]);
 }

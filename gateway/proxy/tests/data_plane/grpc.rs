@@ -177,7 +177,7 @@ async fn gateway_and_client(server: &Server) -> (TestGateway, Sender) {
     let certificate = self_signed(&["grpc.example"]);
     let address = server.start().await.to_string();
     let gateway = start(
-        gateway::Settings { listen_tls: Some("127.0.0.1:0".parse().unwrap()), ..settings() },
+        gateway_proxy::Settings { listen_tls: Some("127.0.0.1:0".parse().unwrap()), ..settings() },
         &[
             (Kind::Upstream, "u", json!({"targets": [{"address": address}], "protocol": "http2"})),
             (Kind::Upstream, "gone", json!({"targets": [{"address": "127.0.0.1:1"}], "protocol": "http2"})),

@@ -108,10 +108,10 @@ fn gateway(upstream: Value) -> TestGateway {
     gateway_with(settings(), upstream)
 }
 
-fn gateway_with(mut settings: gateway::Settings, mut upstream: Value) -> TestGateway {
+fn gateway_with(mut settings: gateway_proxy::Settings, mut upstream: Value) -> TestGateway {
     settings.options.http2_plain = true;
     upstream["protocol"] = json!("http2");
-    let files = gateway::pack(&[("shop.proto".to_owned(), PROTO.to_owned())].into()).unwrap();
+    let files = gateway_proxy::pack(&[("shop.proto".to_owned(), PROTO.to_owned())].into()).unwrap();
     start(
         settings,
         &[

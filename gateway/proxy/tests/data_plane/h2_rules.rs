@@ -455,7 +455,7 @@ fn compression() -> Vec<Case> {
 async fn check_cases(cases: Vec<Case>) {
     let target = Recorder::start().await;
     let certificate = self_signed(&["a.example"]);
-    let settings = gateway::Settings { listen_tls: Some("127.0.0.1:0".parse().unwrap()), ..settings() };
+    let settings = gateway_proxy::Settings { listen_tls: Some("127.0.0.1:0".parse().unwrap()), ..settings() };
     let objects = [
         (Kind::Upstream, "u", json!({"targets": [{"address": target.address.to_string()}]})),
         (Kind::Route, "r", json!({"upstream": "u"})),

@@ -14,7 +14,7 @@ use crate::support::{
     with,
 };
 use bytes::Bytes;
-use gateway::{CheckResult, Checks};
+use gateway_proxy::{CheckResult, Checks};
 use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::BodyExt;
 use hyper::{body::Incoming, service::service_fn};

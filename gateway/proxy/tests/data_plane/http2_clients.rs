@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use gateway::Settings;
+use gateway_proxy::Settings;
 use model::Kind;
 use rustls::version::TLS13;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -315,7 +315,7 @@ async fn a_response_with_too_many_headers_is_invalid() {
     let mut target = Frames::accept(&listener).await;
     let stream = target.request().await.unwrap();
     // From HPACK's static table: `:status: 200`, and many times `accept-encoding`.
-    let block = [&[0x88][..], &[0x90; gateway::Limits::HEADERS_MAX + 1]].concat();
+    let block = [&[0x88][..], &[0x90; gateway_proxy::Limits::HEADERS_MAX + 1]].concat();
     target.write(crate::support::http2::HEADERS, 0x5, stream, &block).await;
     assert_eq!(client.response().await.status, 502);
 }

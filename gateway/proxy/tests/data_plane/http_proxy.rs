@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use gateway::{Settings, outside::HttpProxy};
+use gateway_proxy::{Settings, outside::HttpProxy};
 use model::{Kind, Name};
 use serde_json::json;
 use tokio::{

@@ -14,7 +14,7 @@ use aws_lc_rs::{
     signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair},
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use gateway::{AccessLog, Destination, Settings};
+use gateway_proxy::{AccessLog, Destination, Settings};
 use model::Kind;
 use serde_json::{Value, json};
 

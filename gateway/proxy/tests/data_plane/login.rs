@@ -16,7 +16,7 @@ use aws_lc_rs::{
     signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair},
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use gateway::trial;
+use gateway_proxy::trial;
 use model::{
     Kind, Revocation,
     api::{PolicyResult, TrialRequest},
@@ -661,7 +661,7 @@ async fn gwctl_uses_up_no_refresh_token() {
         ..TrialRequest::default()
     };
     let config = gateway.config.borrow().as_ref().clone();
-    let tried = trial::run(settings(), policies::standard(), config, &request).await.unwrap();
+    let tried = trial::run(settings(), policies_standard::standard(), config, &request).await.unwrap();
     assert_eq!(tried.response.status, Some(200), "{tried:?}");
     assert_eq!(provider.grants(), 1);
     assert_eq!(browser.send(&gateway, "GET /a", SCRIPT).await.status, 200);

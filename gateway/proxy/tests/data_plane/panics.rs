@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use gateway::{AccessLog, Destination, Settings};
+use gateway_proxy::{AccessLog, Destination, Settings};
 use http_body_util::BodyExt;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};

@@ -1,6 +1,6 @@
 //! Fields of policies that would not do what they say are refused, or cause a warning.
 
-use gateway::Plan;
+use gateway_proxy::Plan;
 use model::{Change, Config, document::Document};
 
 const LOGIN: &str = "type: login, issuer: 'https://a.example', client: {id: a, secret: s}";
@@ -17,7 +17,7 @@ fn change(config: &Config, yaml: &str) -> Change {
 fn review(common: &str, fields: &str) -> policy::Review {
     let config = Config::default();
     let ops = change(&config, &format!("policies: {{p: {{{common}, {fields}}}}}")).ops;
-    policies::standard().review(&config.with_ops(&ops), &ops)
+    policies_standard::standard().review(&config.with_ops(&ops), &ops)
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn similar_fields_that_work_are_accepted() {
 #[test]
 fn only_the_policies_and_overrides_that_a_change_puts_are_reviewed() {
     let refused_paths = |config: &Config, yaml: &str| -> Vec<String> {
-        let violations = gateway::check(&policies::standard(), config, &change(config, yaml));
+        let violations = gateway_proxy::check(&policies_standard::standard(), config, &change(config, yaml));
         violations.into_iter().map(|violation| violation.path).collect()
     };
     let mut config = Config::default();
@@ -108,7 +108,7 @@ fn only_the_policies_and_overrides_that_a_change_puts_are_reviewed() {
     assert_eq!(refused_paths(&config, &stored), ["policies.bad.cost"]);
 
     config.apply(&change(&config, &stored));
-    assert!(Plan::new(policies::standard()).install(&config).is_ok());
+    assert!(Plan::new(policies_standard::standard()).install(&config).is_ok());
 
     let overrides = format!("good: {{{CAPPED_COST}}}, bad: {{headers: false}}");
     let group = format!("groups: {{g: {{policies: {{{overrides}}}}}}}");

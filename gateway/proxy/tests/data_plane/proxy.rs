@@ -386,8 +386,8 @@ async fn the_access_log_has_a_line_per_request_without_the_query() {
     for json in [true, false] {
         let _ = std::fs::remove_file(&path);
         let mut settings = settings();
-        let to = gateway::Destination::File(path.clone());
-        settings.access_log = Some(gateway::AccessLog { to, json });
+        let to = gateway_proxy::Destination::File(path.clone());
+        settings.access_log = Some(gateway_proxy::AccessLog { to, json });
         let address = origin.address.to_string();
         let gateway =
             crate::support::start_with_upstream(settings, json!({"targets": [{"address": address}]}));
@@ -445,8 +445,8 @@ async fn a_refused_upgrade_is_logged_once() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("access.log");
     let mut settings = settings();
-    let to = gateway::Destination::File(path.clone());
-    settings.access_log = Some(gateway::AccessLog { to, json: true });
+    let to = gateway_proxy::Destination::File(path.clone());
+    settings.access_log = Some(gateway_proxy::AccessLog { to, json: true });
     let upstream = json!({"targets": [{"address": origin.address.to_string()}]});
     let gateway = crate::support::start_with_upstream(settings, upstream);
     let response = gateway

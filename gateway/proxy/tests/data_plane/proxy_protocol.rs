@@ -2,7 +2,7 @@
 
 use crate::client::{client_config, self_signed};
 use crate::support::{Client, Origin, TestGateway, header, settings, start, wait_until, with_timeout};
-use gateway::{ProxyProtocol, Settings};
+use gateway_proxy::{ProxyProtocol, Settings};
 use model::Kind;
 use rustls::version::TLS13;
 use rustls_pki_types::ServerName;

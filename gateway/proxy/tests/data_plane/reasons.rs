@@ -79,8 +79,8 @@ async fn each_failure_has_its_reason_in_the_log_and_in_the_metrics() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("access.log");
     let mut settings = settings();
-    let to = gateway::Destination::File(path.clone());
-    settings.access_log = Some(gateway::AccessLog { to, json: true });
+    let to = gateway_proxy::Destination::File(path.clone());
+    settings.access_log = Some(gateway_proxy::AccessLog { to, json: true });
     let gateway = start(settings, &objects);
     let others = [("denied", "address_denied", "403"), ("nowhere", "no_route", "404")];
     let expected: Vec<_> =
@@ -146,8 +146,8 @@ async fn a_refusal_names_its_policy_and_a_consumer_whose_key_was_verified() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("access.log");
     let mut settings = settings();
-    let to = gateway::Destination::File(path.clone());
-    settings.access_log = Some(gateway::AccessLog { to, json: true });
+    let to = gateway_proxy::Destination::File(path.clone());
+    settings.access_log = Some(gateway_proxy::AccessLog { to, json: true });
     let gateway = start_config(settings, config);
     let cases = [
         ("keys", 1, "key_expired", Some("acme")),

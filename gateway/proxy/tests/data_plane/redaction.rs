@@ -1,6 +1,6 @@
 //! All outputs about a request hide the same credentials.
 
-use gateway::{AccessLog, Destination};
+use gateway_proxy::{AccessLog, Destination};
 use model::{Kind, api::TapFilter};
 use serde_json::json;
 

@@ -321,7 +321,12 @@ async fn two_gateways_can_not_use_the_same_address() {
     let mut taken = settings();
     taken.listen = gateway.inner.address();
     let (_config, config) = tokio::sync::watch::channel(Default::default());
-    let started = gateway::Gateway::start(taken, policies::standard(), config, &gateway::Registry::new());
-    assert!(matches!(started, Err(gateway::Error::Listen { .. })));
+    let started = gateway_proxy::Gateway::start(
+        taken,
+        policies_standard::standard(),
+        config,
+        &gateway_proxy::Registry::new(),
+    );
+    assert!(matches!(started, Err(gateway_proxy::Error::Listen { .. })));
     wait_until(|| gateway.metric("phalanx_connections ") == Some(0.0)).await;
 }

@@ -1,6 +1,6 @@
 //! Stored secrets in requests to targets: who gets them, and who does not.
 
-use gateway::trial;
+use gateway_proxy::trial;
 use model::{Kind, api::TrialRequest};
 use serde_json::{Value, json};
 
@@ -191,7 +191,7 @@ async fn a_trial_sends_secrets_but_never_shows_them() {
     for (route, _) in routes_with_secrets() {
         let gateway = start_with(upstream_with_secret(&origin), route, &[]);
         let config = gateway.config.borrow().as_ref().clone();
-        let trial = trial::run(settings(), policies::standard(), config, &request).await.unwrap();
+        let trial = trial::run(settings(), policies_standard::standard(), config, &request).await.unwrap();
         assert_eq!(origin.last().head.matches("hush").count(), 3);
         assert!(!json!(trial).to_string().contains("hush"), "{trial:?}");
         let (shown, real) = (&trial.calls[0].sent.headers, origin.last().head);
@@ -221,7 +221,7 @@ async fn a_trial_hides_the_secret_of_a_required_policy_that_a_target_repeats_in_
     let gateway = start_with(upstream(&origin), json!({"hosts": ["a"], "upstream": "u"}), &more);
     let config = gateway.config.borrow().as_ref().clone();
     let request = TrialRequest { method: "GET".into(), url: "http://a/".into(), ..TrialRequest::default() };
-    let trial = trial::run(settings(), policies::standard(), config, &request).await.unwrap();
+    let trial = trial::run(settings(), policies_standard::standard(), config, &request).await.unwrap();
     assert!(origin.last().head.contains("hush") && !json!(trial).to_string().contains("hush"), "{trial:?}");
 }
 

@@ -63,8 +63,9 @@ async fn a_refused_request_passes_and_is_counted_only_in_shadow_mode() {
     let denying = Origin::with_response(|_| "HTTP/1.1 403 No\r\ncontent-length: 0\r\n\r\n".to_owned()).await;
     let target = Origin::with_body("hello").await;
     let upstream = |origin: &Origin| json!({"targets": [{"address": origin.address.to_string()}]});
-    let files =
-        |name: &str, text: &str| json!(gateway::pack(&[(name.to_owned(), text.to_owned())].into()).unwrap());
+    let files = |name: &str, text: &str| {
+        json!(gateway_proxy::pack(&[(name.to_owned(), text.to_owned())].into()).unwrap())
+    };
     let policies = refusing_policies();
     for is_shadow in [false, true] {
         let mut objects = vec![
@@ -104,7 +105,7 @@ async fn a_refused_request_passes_and_is_counted_only_in_shadow_mode() {
 
 #[test]
 fn only_the_types_that_refuse_have_the_field() {
-    let (catalog, config) = (policies::standard(), model::Config::default());
+    let (catalog, config) = (policies_standard::standard(), model::Config::default());
     let refusing = refusing_policies();
     let schema = model::schema::document(&catalog.schemas());
     for snippet in schema["$defs"]["Policy"]["defaultSnippets"].as_array().unwrap() {

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use gateway::{AuditLog, SinkState};
+use gateway_proxy::{AuditLog, SinkState};
 use model::{Change, Config, Kind, Op, Outcome, event::Event};
 use serde_json::{Value, json};
 use tokio::{

@@ -162,8 +162,8 @@ async fn a_drain_waits_for_connections_and_cuts_off_the_remaining_ones() {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("access.log");
     let settings = with_listener(|settings| {
-        let to = gateway::Destination::File(log.clone());
-        settings.access_log = Some(gateway::AccessLog { to, json: true });
+        let to = gateway_proxy::Destination::File(log.clone());
+        settings.access_log = Some(gateway_proxy::AccessLog { to, json: true });
     });
     let gateway = start(
         settings,

@@ -18,13 +18,13 @@ use tokio_rustls::client::TlsStream;
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: a.example\r\nConnection: close\r\n\r\n";
 
-fn over_tls() -> gateway::Settings {
-    gateway::Settings { listen_tls: Some("127.0.0.1:0".parse().unwrap()), ..settings() }
+fn over_tls() -> gateway_proxy::Settings {
+    gateway_proxy::Settings { listen_tls: Some("127.0.0.1:0".parse().unwrap()), ..settings() }
 }
 
 /// Starts a gateway that forwards everything to this origin, with these certificates.
 fn start_with_upstream(
-    settings: gateway::Settings,
+    settings: gateway_proxy::Settings,
     origin: &Origin,
     certificates: &[(&str, Value)],
 ) -> TestGateway {

@@ -97,9 +97,9 @@ async fn gateway(policy: Value) -> TestGateway {
     gateway_with(settings(), policy).await
 }
 
-async fn gateway_with(mut settings: gateway::Settings, policy: Value) -> TestGateway {
+async fn gateway_with(mut settings: gateway_proxy::Settings, policy: Value) -> TestGateway {
     settings.options.http2_plain = true;
-    let files = gateway::pack(&[("shop.proto".to_owned(), PROTO.to_owned())].into()).unwrap();
+    let files = gateway_proxy::pack(&[("shop.proto".to_owned(), PROTO.to_owned())].into()).unwrap();
     let address = server().await.to_string();
     start(
         settings,
@@ -270,7 +270,7 @@ async fn a_rule_for_one_name_of_a_field_holds_for_the_other() {
     let kind = "content-type: application/json\r\n";
     for (named, sent) in [("is_admin", "isAdmin"), ("isAdmin", "is_admin")] {
         let schema = json!({"type": "object", "properties": {named: {"const": false}}}).to_string();
-        let files = gateway::pack(&[("item.json".to_owned(), schema)].into()).unwrap();
+        let files = gateway_proxy::pack(&[("item.json".to_owned(), schema)].into()).unwrap();
         let edit = json!({"type": "transform", "request": {"edit": {"remove": [named]}}});
         let body = json!({sent: true}).to_string();
         gateway.put(&[(Kind::Policy, "edit", edit), route("edit")]).await;
@@ -287,9 +287,9 @@ async fn a_rule_for_one_name_of_a_field_holds_for_the_other() {
 
 #[test]
 fn a_change_warns_of_rules_that_clients_can_bypass() {
-    let files = gateway::pack(&[("shop.proto".to_owned(), PROTO.to_owned())].into()).unwrap();
+    let files = gateway_proxy::pack(&[("shop.proto".to_owned(), PROTO.to_owned())].into()).unwrap();
     let renamed = PROTO.replace("is_admin = 5", r#"is_admin = 5 [json_name = "root"]"#);
-    let renamed = gateway::pack(&[("shop.proto".to_owned(), renamed)].into()).unwrap();
+    let renamed = gateway_proxy::pack(&[("shop.proto".to_owned(), renamed)].into()).unwrap();
     let when = json!({"when": "body.isAdmin", "headers": {"set": {"x-review": "1"}}});
     let config = with(
         &Config::default(),
@@ -308,7 +308,7 @@ fn a_change_warns_of_rules_that_clients_can_bypass() {
             (Kind::Route, "r", json!({"policies": ["json"], "upstream": "u"})),
         ],
     );
-    let plan = gateway::Plan::new(policies::standard()).install(&config).unwrap();
+    let plan = gateway_proxy::Plan::new(policies_standard::standard()).install(&config).unwrap();
     for (prefix, policies, expected) in [
         (
             "/items",

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use gateway::trial;
+use gateway_proxy::trial;
 use model::{
     Kind, Name,
     api::{TrialRequest, TrialResponse},
@@ -42,7 +42,8 @@ async fn a_trial_shows_what_the_target_and_the_client_get() {
     );
     let config = || gateway.config.borrow().as_ref().clone();
     for _ in 0..2 {
-        let trial = trial::run(settings(), policies::standard(), config(), &request("GET")).await.unwrap();
+        let trial =
+            trial::run(settings(), policies_standard::standard(), config(), &request("GET")).await.unwrap();
         assert_eq!(trial.route, Some(Name::new("r").unwrap()));
         let call = &trial.calls[0];
         assert_eq!((trial.calls.len(), &*call.target, call.upstream.as_str()), (1, "GET /x?y=1", "u"));
@@ -64,10 +65,14 @@ async fn a_trial_shows_what_the_target_and_the_client_get() {
 
     let list = TrialResponse { status: 200, headers: Vec::new(), body: "[]".to_owned() };
     let responses = BTreeMap::from([(String::new(), list)]);
-    let trial =
-        trial::run(settings(), policies::standard(), config(), &TrialRequest { responses, ..request("GET") })
-            .await
-            .unwrap();
+    let trial = trial::run(
+        settings(),
+        policies_standard::standard(),
+        config(),
+        &TrialRequest { responses, ..request("GET") },
+    )
+    .await
+    .unwrap();
     assert!(trial.response.status == Some(502) && trial.problems.len() == 1, "{trial:?}");
 
     let own = TrialResponse { status: 201, headers: Vec::new(), body: "{}".to_owned() };
@@ -75,7 +80,7 @@ async fn a_trial_shows_what_the_target_and_the_client_get() {
     let asked = origin.count();
     let trial = trial::run(
         settings(),
-        policies::standard(),
+        policies_standard::standard(),
         config(),
         &TrialRequest { responses, ..request("POST") },
     )
@@ -83,7 +88,8 @@ async fn a_trial_shows_what_the_target_and_the_client_get() {
     .unwrap();
     assert_eq!((trial.response.status, &*trial.response.body), (Some(201), "{\"b\":2}"));
 
-    let trial = trial::run(settings(), policies::standard(), config(), &request("POST")).await.unwrap();
+    let trial =
+        trial::run(settings(), policies_standard::standard(), config(), &request("POST")).await.unwrap();
     assert_eq!(
         (trial.calls[0].received.is_none(), origin.count()),
         (true, asked),
@@ -91,7 +97,7 @@ async fn a_trial_shows_what_the_target_and_the_client_get() {
     );
     let trial = trial::run(
         settings(),
-        policies::standard(),
+        policies_standard::standard(),
         config(),
         &TrialRequest { write: true, ..request("POST") },
     )
@@ -105,12 +111,16 @@ async fn a_trial_without_a_route_and_one_with_a_wrong_step_say_so() {
     let gateway =
         start(settings(), &[(Kind::Route, "r", json!({"hosts": ["b"], "respond": {"status": 200}}))]);
     let config = gateway.config.borrow().as_ref().clone();
-    let trial = trial::run(settings(), policies::standard(), config.clone(), &request("GET")).await.unwrap();
+    let trial =
+        trial::run(settings(), policies_standard::standard(), config.clone(), &request("GET")).await.unwrap();
     assert_eq!((trial.route, trial.response.status), (None, Some(404)));
     let response = TrialResponse { status: 200, headers: Vec::new(), body: String::new() };
     let responses = BTreeMap::from([("user".to_owned(), response)]);
     let request = TrialRequest { url: "http://b/".to_owned(), responses, ..request("GET") };
-    let error = trial::run(settings(), policies::standard(), config, &request).await.unwrap_err().to_string();
+    let error = trial::run(settings(), policies_standard::standard(), config, &request)
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("user") && error.contains("r has no steps"), "{error}");
 }
 
@@ -122,7 +132,7 @@ async fn a_trial_names_the_policy_that_refuses_and_its_reason() {
     for (tool, expected) in [("delete", (Some("may"), Some("rule_denied"))), ("list", (None, None))] {
         let request = TrialRequest { body: json!({"tool": tool}).to_string(), ..request("POST") };
         let config = gateway.config.borrow().as_ref().clone();
-        let trial = trial::run(settings(), policies::standard(), config, &request).await.unwrap();
+        let trial = trial::run(settings(), policies_standard::standard(), config, &request).await.unwrap();
         assert_eq!((trial.policy.as_deref(), trial.reason.as_deref()), expected);
     }
 }
@@ -137,16 +147,20 @@ async fn trials_and_explanations_refuse_more_headers_than_the_proxy() {
         let explanation = crate::explain::explain(&gateway, &lines).await;
         assert_eq!(explanation.reason.as_deref(), Some("headers_too_large"));
         let request = TrialRequest { headers, ..request("GET") };
-        let error =
-            trial::run(settings(), policies::standard(), config(), &request).await.unwrap_err().to_string();
+        let error = trial::run(settings(), policies_standard::standard(), config(), &request)
+            .await
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("at most 100 are allowed"), "{error}");
     }
     let headers = (0..25_000).map(|number| (format!("h{number}"), "v".to_owned())).collect();
     let responses =
         BTreeMap::from([(String::new(), TrialResponse { status: 200, headers, body: String::new() })]);
     let request = TrialRequest { responses, ..request("GET") };
-    let error =
-        trial::run(settings(), policies::standard(), config(), &request).await.unwrap_err().to_string();
+    let error = trial::run(settings(), policies_standard::standard(), config(), &request)
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("at most 200 are allowed"), "{error}");
 }
 
@@ -163,10 +177,14 @@ async fn a_step_that_is_called_safe_sends_no_unsafe_method_without_write() {
     );
     for (write, sent) in [(false, 0), (true, 1)] {
         let config = gateway.config.borrow().as_ref().clone();
-        let trial =
-            trial::run(settings(), policies::standard(), config, &TrialRequest { write, ..request("GET") })
-                .await
-                .unwrap();
+        let trial = trial::run(
+            settings(),
+            policies_standard::standard(),
+            config,
+            &TrialRequest { write, ..request("GET") },
+        )
+        .await
+        .unwrap();
         assert_eq!((trial.calls.len(), origin.count()), (1, sent));
     }
 }
@@ -185,7 +203,7 @@ async fn a_trial_runs_required_policies_once() {
         ],
     );
     let config = gateway.config.borrow().as_ref().clone();
-    let trial = trial::run(settings(), policies::standard(), config, &request("GET")).await.unwrap();
+    let trial = trial::run(settings(), policies_standard::standard(), config, &request("GET")).await.unwrap();
     assert_eq!(trial.calls[0].received.as_ref().unwrap().body, "{\"a\": 1}");
     assert_eq!(trial.response.body.parse::<serde_json::Value>().unwrap(), json!({"a": 2}));
 }

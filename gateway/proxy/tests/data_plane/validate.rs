@@ -25,7 +25,7 @@ async fn gateway(policies: &[&str]) -> (TestGateway, Origin) {
         }
     })
     .await;
-    let files = gateway::pack(&[("api.yaml".to_owned(), DOCUMENT.to_owned())].into()).unwrap();
+    let files = gateway_proxy::pack(&[("api.yaml".to_owned(), DOCUMENT.to_owned())].into()).unwrap();
     let objects = [
         (Kind::Schema, "api", serde_json::to_value(files).unwrap()),
         (Kind::Upstream, "u", json!({"targets": [{"address": origin.address.to_string()}]})),
@@ -76,7 +76,7 @@ async fn a_body_passes_only_if_the_target_reads_it_in_the_checked_format() {
         (&open_api, "application/json; charset=utf-8; charset=utf-7", r#"{"+AHI-ole":"admin"}"#, "415"),
         (&open_api, "multipart/form-data; boundary=b", smuggler, "400"),
     ] {
-        let files = gateway::pack(&[("api.json".to_owned(), document.to_string())].into()).unwrap();
+        let files = gateway_proxy::pack(&[("api.json".to_owned(), document.to_string())].into()).unwrap();
         let objects = [
             (Kind::Schema, "api", serde_json::to_value(files).unwrap()),
             (Kind::Policy, "validate", json!({"type": "validate", "schema": "api"})),

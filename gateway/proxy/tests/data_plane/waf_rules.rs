@@ -32,7 +32,7 @@ SecRule TX:OUTBOUND_ANOMALY_SCORE_PL1 "@ge %{tx.outbound_anomaly_score_threshold
 "#;
 
 fn rule_set(rules: &str) -> Value {
-    json!(gateway::pack(&BTreeMap::from([("own.conf".to_owned(), rules.to_owned())])).unwrap())
+    json!(gateway_proxy::pack(&BTreeMap::from([("own.conf".to_owned(), rules.to_owned())])).unwrap())
 }
 
 fn with_policy(origin: &Origin, policy: Value) -> TestGateway {

@@ -195,7 +195,7 @@ async fn http2_clients_get_an_http2_response() {
     settings.options.http2_plain = true;
     // Policies see the target's 101, not the client's 200.
     let document = "openapi: 3.1.0\npaths:\n  /chat: {get: {responses: {'101': {description: Open}}}}";
-    let files = gateway::pack(&[("api.yaml".to_owned(), document.to_owned())].into()).unwrap();
+    let files = gateway_proxy::pack(&[("api.yaml".to_owned(), document.to_owned())].into()).unwrap();
     let objects = [
         (Kind::Schema, "api", serde_json::to_value(files).unwrap()),
         (Kind::Upstream, "u", target.upstream()),

@@ -41,7 +41,7 @@ fn find_example(rig: &mut Rig, field: &Field) -> Option<(Value, Value)> {
 
 async fn try_extremes(is_selected: fn(Shape) -> bool) {
     let mut rig = Rig::start().await;
-    let fields = fields::all(&model::schema::document(&policies::standard().schemas()));
+    let fields = fields::all(&model::schema::document(&policies_standard::standard().schemas()));
     let fields: Vec<Field> = fields.into_iter().filter(|field| is_selected(field.shape)).collect();
     assert!(fields.len() > 50, "the schema has only {} such fields", fields.len());
     for field in &fields {

@@ -8,7 +8,7 @@ mod target;
 use std::{collections::BTreeSet, sync::Arc};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use gateway::{Gateway, Registry, Settings};
+use gateway_proxy::{Gateway, Registry, Settings};
 use model::{
     Change, Config, Kind, Name, Op,
     document::{self, Document},
@@ -23,9 +23,9 @@ use crate::{fields::NAME, rig};
 /// Applies a document like the admin API. Returns `false` if it is refused.
 fn apply(config: &mut Config, document: &Value) -> bool {
     let Ok(document) = Document::read(&document.to_string()) else { return false };
-    let (change, catalog) = (document.change(config, false), policies::standard());
+    let (change, catalog) = (document.change(config, false), policies_standard::standard());
     let is_valid = model::check::check(config, &change, &catalog).is_empty()
-        && gateway::check(&catalog, config, &change).is_empty();
+        && gateway_proxy::check(&catalog, config, &change).is_empty();
     if is_valid {
         config.apply(&change);
     }
@@ -36,7 +36,7 @@ fn apply(config: &mut Config, document: &Value) -> bool {
 fn add_policies(config: &mut Config, examples: &Value) -> Vec<String> {
     let file = document::parse(&std::fs::read_to_string("tests/extremes/pairs.yaml").unwrap()).unwrap();
     let schemas = file["schemas"].as_object().unwrap().iter().map(|(name, files)| {
-        let packed = gateway::pack(&serde_json::from_value(files.clone()).unwrap()).unwrap();
+        let packed = gateway_proxy::pack(&serde_json::from_value(files.clone()).unwrap()).unwrap();
         Op::Put {
             kind: Kind::Schema,
             name: Name::new(name).unwrap(),
@@ -45,7 +45,7 @@ fn add_policies(config: &mut Config, examples: &Value) -> Vec<String> {
     });
     config.apply(&Change { base: config.revision, ops: schemas.collect() });
     let mut names = Vec::new();
-    for kind in policies::standard().iter().filter(|kind| kind.stage != policy::Stage::Endpoint) {
+    for kind in policies_standard::standard().iter().filter(|kind| kind.stage != policy::Stage::Endpoint) {
         let of_type = |list: &Value| -> Vec<Value> {
             list.as_array().unwrap().iter().filter(|policy| policy["type"] == kind.name).cloned().collect()
         };
@@ -74,7 +74,7 @@ async fn all_pairs_of_policies_keep_the_rules_of_http() {
         let upstream = json!({"targets": [{"address": address.to_string()}], "protocol": "http2"});
         assert!(apply(&mut config, &json!({"version": 1, "upstreams": {name: upstream}})));
     }
-    let catalog = policies::standard();
+    let catalog = policies_standard::standard();
     for name in &policies {
         let built = Compiler::check(&catalog, &config).policy(&Name::new(name).unwrap()).unwrap();
         // Otherwise the policy costs cache hits, and a comparison for each request.
@@ -96,7 +96,8 @@ async fn all_pairs_of_policies_keep_the_rules_of_http() {
     let mut settings = Settings::new("127.0.0.1:0".parse().unwrap());
     settings.options.workers = 1;
     let (_configs, receiver) = watch::channel(Arc::new(config));
-    let gateway = Gateway::start(settings, policies::standard(), receiver, &Registry::new()).unwrap();
+    let gateway =
+        Gateway::start(settings, policies_standard::standard(), receiver, &Registry::new()).unwrap();
     assert_eq!(gateway.installed().borrow().error, None);
     let tokens = ["alice", "bob"].map(|person| format!("Bearer {}", rig::token(person)));
     let passwords = [(); 2].map(|()| format!("Basic {}", STANDARD.encode(format!("{NAME}:{key}"))));

@@ -17,7 +17,7 @@ use base64::{
     engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD},
 };
 use bytes::Bytes;
-use gateway::{Gateway, Registry, Settings};
+use gateway_proxy::{Gateway, Registry, Settings};
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper::{body::Incoming, service::service_fn};
@@ -84,7 +84,7 @@ impl Rig {
         settings.listen_tcp = vec![(Name::new(NAME).unwrap(), settings.listen)];
         let (configs, receiver) = watch::channel(Arc::new(base.clone()));
         let registry = Registry::new();
-        let gateway = Gateway::start(settings, policies::standard(), receiver, &registry).unwrap();
+        let gateway = Gateway::start(settings, policies_standard::standard(), receiver, &registry).unwrap();
         assert_eq!(gateway.installed().borrow().error, None);
         let (examples, requests) = (file["examples"].clone(), requests(&key));
         Self { gateway, registry, configs, base, examples, requests, failures: Vec::new() }
@@ -119,8 +119,8 @@ impl Rig {
             // The valid parts of a document with errors are checked too.
             let (document, mut violations) = Document::read_leniently(&text.to_string());
             let change = document.change(&self.base, false);
-            violations.extend(model::check::check(&self.base, &change, &policies::standard()));
-            violations.extend(gateway::check(&policies::standard(), &self.base, &change));
+            violations.extend(model::check::check(&self.base, &change, &policies_standard::standard()));
+            violations.extend(gateway_proxy::check(&policies_standard::standard(), &self.base, &change));
             if violations.is_empty() { Ok(change) } else { Err(violations) }
         }));
         self.collect_panics(&label);
@@ -229,7 +229,11 @@ fn shared_objects(file: &Value, key: &str) -> Config {
     put(Kind::Certificate, NAME, json!({"chain": chain, "key": private}));
     for kind in [Kind::Schema, Kind::RuleSet] {
         for (name, files) in file[kind.plural()].as_object().unwrap() {
-            put(kind, name, json!(gateway::pack(&serde_json::from_value(files.clone()).unwrap()).unwrap()));
+            put(
+                kind,
+                name,
+                json!(gateway_proxy::pack(&serde_json::from_value(files.clone()).unwrap()).unwrap()),
+            );
         }
     }
     config.apply(&change);

@@ -73,10 +73,10 @@ impl Checker for Phalanx {
     fn check(&self, ops: &[Op]) -> Result<(), Vec<Violation>> {
         self.checks.set(self.checks.get() + 1);
         let (catalog, change) =
-            (policies::standard(), Change { base: self.config.revision, ops: ops.to_vec() });
+            (policies_standard::standard(), Change { base: self.config.revision, ops: ops.to_vec() });
         let mut violations = model::check::check(&self.config, &change, &catalog);
         if violations.is_empty() {
-            violations = gateway::check(&catalog, &self.config, &change);
+            violations = gateway_proxy::check(&catalog, &self.config, &change);
         }
         if violations.is_empty() { Ok(()) } else { Err(violations) }
     }
@@ -117,7 +117,7 @@ impl Cluster {
     /// Returns the name of the route that takes a request with this content type.
     pub(crate) fn route_for(&self, content_type: &str) -> String {
         let config = self.phalanx.config.with_ops(&ops(&self.translation));
-        let plan = gateway::Plan::new(policies::standard()).install(&config).unwrap();
+        let plan = gateway_proxy::Plan::new(policies_standard::standard()).install(&config).unwrap();
         let request = model::api::ExplainRequest {
             method: "POST".to_owned(),
             url: "http://a.example/a/b".to_owned(),

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use base::clock;
-use gateway::CertificateInfo;
+use gateway_proxy::CertificateInfo;
 use model::{
     Certificate, Config, Kind, Name,
     api::{GetRenewal, RenewCertificate, RenewalStatus},
@@ -77,7 +77,7 @@ pub(super) fn add_facts(spec: &mut Value) {
     let Some(client) = fields.get_mut("client").and_then(Value::as_object_mut) else { return };
     let Some(Value::String(crl)) = client.remove("crl") else { return };
     if let Ok(client) = serde_json::from_value::<ClientAuth>(Value::Object(client.clone())) {
-        fields.insert("crls".to_owned(), json!(gateway::describe_crls(&ClientAuth { crl, ..client })));
+        fields.insert("crls".to_owned(), json!(gateway_proxy::describe_crls(&ClientAuth { crl, ..client })));
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use gateway::Catalog;
+use gateway_proxy::Catalog;
 use model::{
     Change, Config, FileSet, Kind, Name, Op,
     api::{FilesRequest, PutRuleSet, PutSchema, WriteResult},
@@ -38,7 +38,7 @@ async fn put(
     if files.is_empty() {
         return Err(Refusal::invalid("files is empty: write {\"files\": {\"NAME\": \"TEXT\"}}"));
     }
-    let set = gateway::pack(&files).map_err(Refusal::invalid)?;
+    let set = gateway_proxy::pack(&files).map_err(Refusal::invalid)?;
     let doc = document::canonical(&json!(FileSet { skip_unsupported, ..set.clone() }));
     if doc.len() > kind.bytes_max() {
         let (mebibytes, most) = (doc.len() >> 20, kind.bytes_max() >> 20);
@@ -70,7 +70,7 @@ fn list_left_out(catalog: &Catalog, kind: Kind, name: Name, set: &FileSet) -> Ve
 /// Replaces the packed content of a file set with the file sizes.
 pub(super) fn add_facts(spec: &mut Value) {
     let set = serde_json::from_value(spec.clone()).map_err(|error| error.to_string());
-    let files = set.and_then(|set| gateway::unpack(&set)).unwrap_or_default();
+    let files = set.and_then(|set| gateway_proxy::unpack(&set)).unwrap_or_default();
     let sizes: BTreeMap<&String, usize> = files.iter().map(|(name, text)| (name, text.len())).collect();
     *spec = json!({"files": sizes});
 }
@@ -87,9 +87,9 @@ mod tests {
         for (file, text, expected) in
             [("a.yaml", document, "left out: PUT /a: "), ("a.proto", service, "left out: S.Get: ")]
         {
-            let set = gateway::pack(&[(file.to_owned(), text.to_owned())].into()).unwrap();
+            let set = gateway_proxy::pack(&[(file.to_owned(), text.to_owned())].into()).unwrap();
             let list = |set: &FileSet| {
-                list_left_out(&policies::standard(), Kind::Schema, Name::new("a").unwrap(), set)
+                list_left_out(&policies_standard::standard(), Kind::Schema, Name::new("a").unwrap(), set)
             };
             let found = list(&set);
             assert!(found.len() == 1 && found[0].starts_with(expected), "{found:?}");
@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn only_the_sizes_of_files_are_shown() {
         let files = [("a.yaml".to_owned(), "openapi".to_owned())].into();
-        let mut spec = json!(gateway::pack(&files).unwrap());
+        let mut spec = json!(gateway_proxy::pack(&files).unwrap());
         add_facts(&mut spec);
         assert_eq!(spec, json!({"files": {"a.yaml": 7}}));
     }

@@ -339,7 +339,7 @@ mod tests {
             (vec![put(Kind::Consumer, r#"{"disabled":true,"groups":["a"]}"#)], true),
             (vec![disable(), delete(Kind::Route)], true),
         ] {
-            assert_eq!(takes_default(&policies::standard(), &config, &ops), is_guarded, "{ops:?}");
+            assert_eq!(takes_default(&policies_standard::standard(), &config, &ops), is_guarded, "{ops:?}");
         }
     }
 }

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use base::clock;
-use gateway::Catalog;
+use gateway_proxy::Catalog;
 use http::StatusCode;
 use model::{
     Config, Kind, Name, NodeId, Op, PolicyCatalog,

@@ -4,7 +4,7 @@ mod process;
 
 use std::sync::Arc;
 
-use gateway::Registry;
+use gateway_proxy::Registry;
 use model::api::GetMetrics;
 use prometheus::{IntGaugeVec, Opts};
 use raft::Consensus;

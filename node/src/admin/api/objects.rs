@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use gateway::Catalog;
+use gateway_proxy::Catalog;
 use http::StatusCode;
 use model::{
     Change, Config, Kind, Name, Op, Revision,

@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn two_types_may_not_declare_the_same_operation() {
-        let catalog = policies::standard();
+        let catalog = policies_standard::standard();
         let twice: Vec<_> = catalog.endpoints().chain(catalog.endpoints()).map(adapt).collect();
         assert!(check_unique(&twice[..twice.len() / 2]).is_ok());
         assert!(check_unique(&twice).unwrap_err().to_string().contains("GET /v1/cache twice"));

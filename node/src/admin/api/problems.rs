@@ -33,7 +33,7 @@ async fn accept(node: Arc<Node>, call: Call<AcceptTraffic>) -> Answer<()> {
 async fn test_sink(node: Arc<Node>, call: Call<TestSink>) -> Answer<SinkTestResult> {
     let name = &call.parameters.name;
     let member = node.member()?;
-    let webhooks = node.with_gateway(gateway::Gateway::webhooks).map_err(|_| Refusal::draining())?;
+    let webhooks = node.with_gateway(gateway_proxy::Gateway::webhooks).map_err(|_| Refusal::draining())?;
     let Some(webhook) = webhooks.iter().find(|webhook| webhook.name == *name) else {
         let config = node.config.borrow().clone();
         return Err(match config.sinks.get(name) {

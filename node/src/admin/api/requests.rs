@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, sync::Arc};
 
-use gateway::Reason;
+use gateway_proxy::Reason;
 use model::{
     StatusPattern,
     api::{

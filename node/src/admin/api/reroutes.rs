@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use gateway::{Gateway, MatchedNames, RecentRequest};
+use gateway_proxy::{Gateway, MatchedNames, RecentRequest};
 use model::{
     Config, Kind, Op, Revision,
     api::{Reroute, Unprotected},

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use base::clock;
-use gateway::Catalog;
+use gateway_proxy::Catalog;
 use model::{
     Code, Config, Kind, Name, Op, PolicyCatalog, Revocation, RotatingKey,
     api::{Created, RevokeTokens, RotateIssuer, WriteResult},

@@ -280,7 +280,7 @@ mod tests {
         let traffic = Traffic::from([("a".to_owned(), row(1_000, 20)), ("c".to_owned(), row(10, 5))]);
         let names = Search::read(Kind::Route, filter, sort, true).unwrap().run(
             &config,
-            &policies::standard(),
+            &policies_standard::standard(),
             &traffic,
         );
         names.iter().map(Name::as_str).collect()

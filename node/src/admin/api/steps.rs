@@ -112,7 +112,7 @@ mod tests {
         ops.push(put("old", r#"{"disabled":true}"#));
         ops.push(Op::Delete { kind: Kind::Consumer, name: Name::new("gone").unwrap() });
         let caller = Caller::new("test", Role::Operator);
-        let view = View { catalog: &policies::standard(), caller: &caller, config: &config };
+        let view = View { catalog: &policies_standard::standard(), caller: &caller, config: &config };
         let (counts, steps) = describe(view, &ops);
         assert_eq!(counts, Counts { create: STEPS_MAX, update: 1, delete: 1 });
         assert_eq!((steps.len(), counts.total()), (STEPS_MAX, STEPS_MAX + 2));

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use base::hex;
 use bytes::Bytes;
-use gateway::{TapBatch, TapError};
+use gateway_proxy::{TapBatch, TapError};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use model::{

@@ -4,7 +4,7 @@ mod record;
 
 use std::sync::Arc;
 
-use gateway::{
+use gateway_proxy::{
     Catalog,
     trial::{self, TrialError},
 };

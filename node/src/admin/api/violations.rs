@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use gateway::Catalog;
+use gateway_proxy::Catalog;
 use model::{Config, Violation, document::Document};
 
 use crate::cluster::admission;

@@ -2,7 +2,7 @@
 //! this node, rules that clients can bypass, routes that a controller will delete, and members that
 //! were not waited for.
 
-use gateway::Gateway;
+use gateway_proxy::Gateway;
 use model::{Config, Kind, Op, Registry, Route, TcpRoute, cluster::Cluster, tcp_route::PROXY_TLS};
 
 use crate::{node::Node, settings::Settings};
@@ -35,7 +35,7 @@ pub(super) async fn bypasses(node: &Node, config: &Config, ops: Vec<Op>) -> Vec<
 
 /// Returns the warnings about the certificates that these operations change in the config `before`.
 pub(super) fn certificates(node: &Node, before: &Config, ops: &[Op]) -> Vec<String> {
-    let mut warnings = gateway::certificate_warnings(&node.catalog, before, ops);
+    let mut warnings = gateway_proxy::certificate_warnings(&node.catalog, before, ops);
     warnings.truncate(WARNINGS_MAX);
     warnings
 }

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use gateway::Gateway;
+use gateway_proxy::Gateway;
 use http::{HeaderMap, StatusCode, header};
 use model::{
     Code, Kind, Name, NodeId, Op, Outcome, Policy, Revision, Violation,

@@ -64,13 +64,13 @@ fn examples(schema: &Value, components: &Value) -> Vec<(String, Value)> {
 }
 
 fn shown(kind: Kind, mut spec: Value, config: &Config) -> Value {
-    credential::hide(kind, &mut spec, config, &policies::standard());
+    credential::hide(kind, &mut spec, config, &policies_standard::standard());
     spec
 }
 
 #[test]
 fn each_text_is_known_to_be_public_or_to_be_a_credential() {
-    let components = json!(schema::components(&policies::standard().schemas()));
+    let components = json!(schema::components(&policies_standard::standard().schemas()));
     let (mut hidden, mut wrong) = (0, Vec::new());
     for kind in Kind::ALL.into_iter().filter(|kind| kind.is_in_documents()) {
         for (path, spec) in examples(&components[schema::component(kind)], &components) {

@@ -1,6 +1,6 @@
 //! Metrics about the exchange of rate limit counters.
 
-use gateway::Registry;
+use gateway_proxy::Registry;
 use limits::{Datagram, Limiter, Totals};
 use prometheus::{IntCounter, IntGauge};
 

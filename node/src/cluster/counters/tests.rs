@@ -9,7 +9,7 @@ const FAR_PERIOD: Span = Span::Period(Period { number: 1, ends_at_minute: u32::M
 
 impl Counters {
     /// Counters with room for a few keys.
-    pub(crate) fn for_tests(registry: &gateway::Registry) -> Self {
+    pub(crate) fn for_tests(registry: &gateway_proxy::Registry) -> Self {
         let rates = RateLimits::new(limits::Settings { keys: 100, seed: 1 });
         Self::new(rates, true, registry).unwrap()
     }
@@ -20,7 +20,7 @@ fn process(node: u64, at_ms: u64) -> NodeProcess {
 }
 
 fn counters(me: NodeProcess) -> Counters {
-    let counters = Counters::for_tests(&gateway::Registry::new());
+    let counters = Counters::for_tests(&gateway_proxy::Registry::new());
     counters.view.set_start(me);
     counters
 }

@@ -19,7 +19,7 @@ use chitchat::{
     ChitchatMessage, Serializable,
     transport::{Socket, Transport},
 };
-use gateway::Registry;
+use gateway_proxy::Registry;
 use model::NodeId;
 use parking_lot::Mutex;
 use prometheus::{IntCounter, IntCounterVec, Opts};

@@ -1,6 +1,6 @@
 //! Metrics about the exchange of health check results.
 
-use gateway::Registry;
+use gateway_proxy::Registry;
 use prometheus::{IntCounter, IntGauge};
 
 pub(super) struct Metrics {

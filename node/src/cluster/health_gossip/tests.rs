@@ -2,7 +2,7 @@ use super::*;
 
 impl HealthGossip {
     /// Without any targets.
-    pub(crate) fn without_targets(registry: &gateway::Registry) -> Self {
+    pub(crate) fn without_targets(registry: &gateway_proxy::Registry) -> Self {
         Self::new(Arc::default(), registry).unwrap()
     }
 }
@@ -19,7 +19,7 @@ fn update(checks: &mut HealthGossip, count: u64, now: Instant) {
 
 #[test]
 fn a_node_shares_checks_until_it_is_silent_or_removed() {
-    let mut checks = HealthGossip::without_targets(&gateway::Registry::new());
+    let mut checks = HealthGossip::without_targets(&gateway_proxy::Registry::new());
     let now = Instant::now();
     update(&mut checks, 3, now);
     assert_eq!(checks.shared, [1]);
@@ -36,13 +36,13 @@ fn a_node_shares_checks_until_it_is_silent_or_removed() {
 
 #[test]
 fn a_node_without_results_is_silent_and_needs_no_timer() {
-    let mut checks = HealthGossip::without_targets(&gateway::Registry::new());
+    let mut checks = HealthGossip::without_targets(&gateway_proxy::Registry::new());
     assert_eq!(checks.send_due(ME, &members(3), Instant::now(), |_, _| panic!("nothing is due")), None);
 }
 
 #[test]
 fn results_are_received_and_malformed_datagrams_are_not() {
-    let mut checks = HealthGossip::without_targets(&gateway::Registry::new());
+    let mut checks = HealthGossip::without_targets(&gateway_proxy::Registry::new());
     let result = CheckResult { target: 5, is_healthy: false };
     checks.receive(NodeId(2), &wire::encode(&[result; 3]), Instant::now()).unwrap();
     assert_eq!(checks.metrics.received.get(), 3);

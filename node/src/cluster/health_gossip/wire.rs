@@ -4,7 +4,7 @@
 //! the target, big-endian, and 1 for healthy or 0 for unhealthy. A body without results shows that
 //! the sender runs and checks targets.
 
-use gateway::CheckResult;
+use gateway_proxy::CheckResult;
 
 /// The maximum number of results in a datagram. With the headers of UDP and the encryption it fits
 /// into 1,280 bytes, which every IPv6 link carries without fragmentation (RFC 8200, section 5).

@@ -1,7 +1,7 @@
 //! Tests joining with real Raft and gossip.
 
 use base::clock;
-use gateway::Registry;
+use gateway_proxy::Registry;
 use model::{
     Change, Config, NodeId, Violation,
     cluster::{ClusterChange, ClusterOutcome},
@@ -66,7 +66,7 @@ async fn start(identity: NodeIdentity, data: TempDir, listener: TcpListener, soc
     let consensus =
         Consensus::start(storage, who, &tls, members, Arc::new(Anything), settings).await.unwrap();
     let boot = gossip::record_start(data.path()).unwrap();
-    let auth_failures = Arc::new(AuthFailures::new(&gateway::Registry::new()).unwrap());
+    let auth_failures = Arc::new(AuthFailures::new(&gateway_proxy::Registry::new()).unwrap());
     let responders = questions::Responders::default();
     let routes = peer_service::routes(&consensus, &identity, boot.clone(), responders, (auth_failures, None));
     let serving = consensus.clone();

@@ -95,7 +95,7 @@ async fn listen() -> TcpListener {
 /// Serves a member's join service until the test ends.
 fn serve(group: &Shared, listener: TcpListener) {
     let cluster = group.cluster.subscribe();
-    let auth_failures = Arc::new(AuthFailures::new(&gateway::Registry::new()).unwrap());
+    let auth_failures = Arc::new(AuthFailures::new(&gateway_proxy::Registry::new()).unwrap());
     let joins =
         JoinService::new(group.clone(), group.identity.clone(), cluster, auth_failures, None).server();
     let acceptor = TlsAcceptor::from(group.identity.peer_tls().unwrap().server);

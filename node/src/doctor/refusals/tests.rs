@@ -1,6 +1,6 @@
 use std::net::Ipv4Addr;
 
-use gateway::Reason;
+use gateway_proxy::Reason;
 use traffic::{Fault, History, Record, Recorder};
 
 use super::*;
@@ -93,7 +93,7 @@ fn the_reason_of_a_refusal_counts_and_not_its_status() {
 
 #[test]
 fn the_limits_have_these_reasons() {
-    let _catalog = policies::standard();
+    let _catalog = policies_standard::standard();
     for name in LIMIT_REASONS {
         assert!(Reason::all().any(|reason| reason.as_str() == name), "{name}");
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use gateway::{Catalog, Reason};
+use gateway_proxy::{Catalog, Reason};
 use model::{
     Config, Dependencies, Kind, Name,
     api::{FoundProblem, Impact, ProblemKind, Severity},

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use gateway::Reason;
+use gateway_proxy::Reason;
 use model::Config;
 use traffic::Symptom;
 

@@ -110,7 +110,7 @@ fn a_composed_route_belongs_to_the_problem_of_its_upstream() {
         };
         let mut incidents = Incidents(vec![
             incident("overview", 100, "step_failed", None),
-            incident("shop", 90, gateway::Reason::NoTarget.as_str(), Some("demo")),
+            incident("shop", 90, gateway_proxy::Reason::NoTarget.as_str(), Some("demo")),
         ]);
         incidents.find_upstreams_of_steps(|_| called.iter().map(|name| (*name).to_owned()).collect());
         let mut found = Vec::new();
@@ -121,7 +121,7 @@ fn a_composed_route_belongs_to_the_problem_of_its_upstream() {
         let found = find_problems(called);
         assert!(found.len() == 1 && found[0].routes.len() == 2, "{found:?}");
         assert!(found[0].what.contains("upstream demo has no available target"), "{found:?}");
-        let help = gateway::Reason::NoTarget.help();
+        let help = gateway_proxy::Reason::NoTarget.help();
         assert!(found[0].clients.contains(help.meaning.trim_end_matches('.')), "{found:?}");
         assert!(found[0].next.contains(&help.next), "{found:?}");
     }

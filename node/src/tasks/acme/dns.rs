@@ -9,7 +9,7 @@ use std::{mem, sync::Arc, time::Duration};
 
 use anyhow::{Context, bail};
 use futures::future::join_all;
-use gateway::outside::HttpClient;
+use gateway_proxy::outside::HttpClient;
 use model::AcmeDns;
 use resolver::{Resolver, proto::rr::Name};
 use tokio::{

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, bail};
 use futures::future::join_all;
-use gateway::{ChallengeAnswer, Challenges};
+use gateway_proxy::{ChallengeAnswer, Challenges};
 use instant_acme::{
     Account, AuthorizationStatus, ChallengeType, Error, Identifier, NewOrder, Order, OrderStatus, RetryPolicy,
 };

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
-use gateway::outside::{Connector, HttpClient, RequestOptions};
+use gateway_proxy::outside::{Connector, HttpClient, RequestOptions};
 use http::{HeaderMap, Request, Response};
 use model::orders::WAIT_MAX_S;
 use serde::{Deserialize, Serialize};
@@ -92,7 +92,7 @@ impl Relay {
 }
 
 fn read(response: &Response<Bytes>) -> AcmeResponse {
-    let retry_after = gateway::retry_after(response.headers(), SystemTime::now());
+    let retry_after = gateway_proxy::retry_after(response.headers(), SystemTime::now());
     AcmeResponse {
         status: response.status().as_u16(),
         headers: select_headers(response.headers()),

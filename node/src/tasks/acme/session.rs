@@ -9,7 +9,7 @@ use std::{
 use base::clock;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use gateway::outside::Connector;
+use gateway_proxy::outside::Connector;
 use http::{Request, Response, header};
 use http_body_util::{BodyExt, Full};
 use instant_acme::{Account, AccountBuilder, BodyWrapper, BytesResponse, Error, HttpClient, Problem};

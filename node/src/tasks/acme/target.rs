@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use gateway::CertificateInfo;
+use gateway_proxy::CertificateInfo;
 use model::{
     Acme, Certificate, Config, Name,
     orders::{Order, Orders},

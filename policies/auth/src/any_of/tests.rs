@@ -21,7 +21,7 @@ fn violations(ops: Vec<Op>) -> Vec<String> {
         put("callers", json!({"type": "any-of", "policies": ["keys", "logins"]})),
     ];
     config.apply(&Change { base: config.revision, ops: policies });
-    let violations = gateway::check(KIT.catalog(), &config, &Change { base: config.revision, ops });
+    let violations = gateway_proxy::check(KIT.catalog(), &config, &Change { base: config.revision, ops });
     violations.iter().map(|violation| violation.to_string()).collect()
 }
 

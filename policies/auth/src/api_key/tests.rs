@@ -1,6 +1,6 @@
 //! Tests of API keys: which requests pass, and what the target gets.
 
-use gateway::Plan;
+use gateway_proxy::Plan;
 use http::HeaderName;
 use http::HeaderValue;
 use model::{Code, Config, Kind, Name, config::Secrets, key};

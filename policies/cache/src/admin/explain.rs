@@ -1,7 +1,7 @@
 //! Lists the stored responses for a URL, or explains why there are none.
 
 use base::clock;
-use cache::Unstorable;
+use cache_engine::Unstorable;
 use model::{
     Config,
     api::{ExplainRequest, Explanation, NotStored, STORED_PAGES_MAX, StoredPage, StoredVariant},

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cache::{
+use cache_engine::{
     Unstorable,
     status::{CACHE_STATUS, CacheStatus, Forwarded},
     tags,

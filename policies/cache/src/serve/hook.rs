@@ -7,7 +7,7 @@ use std::{
     sync::{Arc, atomic::AtomicU64},
 };
 
-use cache::{
+use cache_engine::{
     Cookies, Storable, Times, Unstorable, format_date, language,
     status::{CACHE_STATUS, CacheStatus, Forwarded},
     tags, update, variant,

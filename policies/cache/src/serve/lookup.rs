@@ -4,7 +4,7 @@
 use std::{pin::Pin, sync::Arc};
 
 use base::clock;
-use cache::{
+use cache_engine::{
     Directives, Usable,
     status::{CACHE_STATUS, CacheStatus, Forwarded},
     update,

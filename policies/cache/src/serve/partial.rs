@@ -1,7 +1,7 @@
 //! Lets range requests fill the cache. The target gets the client's range, so that a client never waits for
 //! the start of a large body. Its 206 shows whether the whole body is worth storing.
 
-use cache::{Unstorable, range, update};
+use cache_engine::{Unstorable, range, update};
 use http::{Response, StatusCode, header};
 use http_body::Body;
 use panics::Operation;

@@ -6,7 +6,7 @@
 
 use std::{cell::Cell, fmt, mem, pin::Pin, rc::Rc};
 
-use cache::update;
+use cache_engine::update;
 use http::Response;
 use policy::{Exchange, ResponseBody, ResponseFacts, ResponseHook};
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cache::{Unstorable, condition, variant};
+use cache_engine::{Unstorable, condition, variant};
 use http::{HeaderValue, header};
 use policy::{
     Dependence, Exchange,

@@ -6,7 +6,7 @@ use std::{
 };
 
 use base::clock;
-use cache::{Usable, status::CacheStatus, variant};
+use cache_engine::{Usable, status::CacheStatus, variant};
 use http::HeaderMap;
 use policy::{Exchange, Verdict};
 use tokio::sync::watch;

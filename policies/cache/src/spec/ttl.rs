@@ -63,7 +63,7 @@ impl Ttl {
                     for status in pattern.statuses().filter_map(|status| StatusCode::from_u16(status).ok()) {
                         if matches!(pattern, StatusPattern::Exact(_)) {
                             ttl.insert(status, seconds);
-                        } else if cache::may_have_status(status) {
+                        } else if cache_engine::may_have_status(status) {
                             ttl.entry(status).or_insert(seconds);
                         }
                     }

@@ -10,7 +10,7 @@ use std::{
 
 use base::budget::Permit;
 use bytes::Bytes;
-use cache::Unstorable;
+use cache_engine::Unstorable;
 use futures::future::poll_fn;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body_util::BodyExt;

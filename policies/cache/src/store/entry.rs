@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-use cache::{
+use cache_engine::{
     Freshness, Unstorable, condition,
     range::{self, Part},
     status::CACHE_STATUS,

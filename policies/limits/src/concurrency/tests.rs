@@ -1,4 +1,4 @@
-use gateway::Plan;
+use gateway_proxy::Plan;
 use policy::{
     CompiledPolicy,
     host::{Compiler, HookQueue},

@@ -1,6 +1,6 @@
 use std::net::IpAddr;
 
-use gateway::Plan;
+use gateway_proxy::Plan;
 use http::{HeaderMap, Response};
 use model::{Kind, Violation};
 use policy::{

@@ -2,7 +2,7 @@
 //!
 //! ```
 //! use std::sync::Arc;
-//! use waf::{
+//! use waf_engine::{
 //!     Progress,
 //!     request::{Field, Request},
 //!     rules::{Files, Inspection, Phase, Program, RuleSet, Scratch, Settings},

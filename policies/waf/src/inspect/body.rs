@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use ::waf::{
-    Unclear,
-    request::{Request, Syntax},
-};
 use base::budget::Permit;
 use bytes::Bytes;
 use http::{HeaderMap, header};
 use policy::{
     Memory,
     message::decoding::{BodyEncoding, DecodeError},
+};
+use waf_engine::{
+    Unclear,
+    request::{Request, Syntax},
 };
 
 use super::{

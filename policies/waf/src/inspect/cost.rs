@@ -2,9 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ::waf::rules;
 use base::budget::Permit;
 use policy::Memory;
+use waf_engine::rules;
 
 /// The body size that the default work limit is designed for, in bytes.
 const BASELINE_BODY_BYTES: usize = 256 << 10;

@@ -4,11 +4,11 @@
 
 use std::{io, sync::Arc};
 
-use ::waf::Unclear;
 use bytes::Bytes;
 use http::{HeaderMap, header};
 use model::api::{ReportedFinding, WafOutcome};
 use policy::{BodyError, BodyFilter, Exchange};
+use waf_engine::Unclear;
 
 use super::inspection::to_reported;
 use crate::{
@@ -29,9 +29,9 @@ pub(super) fn has_grpc_type(headers: &HeaderMap) -> bool {
 
 /// Installs a filter that aborts the body unless it starts like a gRPC message.
 pub(super) fn check_body(policy: &Waf, exchange: &mut Exchange<'_>) {
-    let Some(finding) = ::waf::unclear_body(NOT_GRPC, &policy.exceptions.all) else { return };
+    let Some(finding) = waf_engine::unclear_body(NOT_GRPC, &policy.exceptions.all) else { return };
     let outcome = policy.outcome(true);
-    let report = Some((policy.record(exchange, outcome, ::waf::CRITICAL), to_reported(&finding)));
+    let report = Some((policy.record(exchange, outcome, waf_engine::CRITICAL), to_reported(&finding)));
     let attacks = policy.attacks.clone();
     if let Some(body) = exchange.body {
         body.filter(GrpcPrefixCheck { beginning: Vec::new(), report, attacks });

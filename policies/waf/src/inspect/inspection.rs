@@ -2,16 +2,16 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ::waf::{
-    Detection, Progress, Unclear,
-    request::Request,
-    rules::{self, Phase, Program},
-};
 use base::budget::Permit;
 use bytes::Bytes;
 use http::HeaderMap;
 use model::api::ReportedFinding;
 use policy::{Memory, message::decoding::BodyEncoding};
+use waf_engine::{
+    Detection, Progress, Unclear,
+    request::Request,
+    rules::{self, Phase, Program},
+};
 
 use super::{
     body::{BodyNeed, ParsedBody, RawBody, Unreadable, check_compression},
@@ -243,7 +243,7 @@ impl Inspection {
 
     fn begin_head_rules(&mut self, policy: &Waf) {
         if let Some(excess) = self.request.excess {
-            self.record_ambiguity(excess, ::waf::unclear_head(excess, &policy.exceptions.all));
+            self.record_ambiguity(excess, waf_engine::unclear_head(excess, &policy.exceptions.all));
         }
         match &mut self.search {
             Search::BuiltIn(detection) => detection.begin_head(&self.request),
@@ -290,7 +290,7 @@ impl Inspection {
 
     /// Records that the body is ambiguous.
     pub(super) fn fail(&mut self, policy: &Waf, unclear: Unclear) {
-        self.record_ambiguity(unclear, ::waf::unclear_body(unclear, &policy.exceptions.all));
+        self.record_ambiguity(unclear, waf_engine::unclear_body(unclear, &policy.exceptions.all));
     }
 
     /// Records an ambiguity. `finding` is `None` if an exception covers it.
@@ -377,7 +377,7 @@ fn points(score: i64) -> u32 {
 
 /// Returns the finding for a request that exceeds a limit of the inspection.
 fn limit_finding(target: &str, value: String, message: &str) -> ReportedFinding {
-    let (rule, score) = (::waf::TOO_LARGE_RULE, ::waf::CRITICAL);
+    let (rule, score) = (waf_engine::TOO_LARGE_RULE, waf_engine::CRITICAL);
     let (target, message) = (target.to_owned(), message.to_owned());
     ReportedFinding { rule, target, value, matched: String::new(), score, message, has_macros: false }
 }

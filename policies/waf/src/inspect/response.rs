@@ -2,11 +2,6 @@
 
 use std::{pin::Pin, sync::Arc};
 
-use ::waf::{
-    Progress,
-    request::{Field, Request, Response as Inspected},
-    rules::{self, Phase, Program},
-};
 use base::{budget::Permit, media_type};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
@@ -15,6 +10,11 @@ use model::{Code, Name, api::WafOutcome};
 use policy::{
     ErrorResponse, Exchange, Memory, Missing, Reason, ResponseBody, ResponseFacts, ResponseHook,
     message::{changed_body, decoding::BodyEncoding},
+};
+use waf_engine::{
+    Progress,
+    request::{Field, Request, Response as Inspected},
+    rules::{self, Phase, Program},
 };
 
 use super::{

@@ -8,11 +8,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ::waf::{
-    Progress,
-    request::Request,
-    rules::{self, Program},
-};
 use bytes::Bytes;
 use policy::{
     helper,
@@ -20,6 +15,11 @@ use policy::{
     support::cpu_time,
 };
 use tokio::sync::Semaphore;
+use waf_engine::{
+    Progress,
+    request::Request,
+    rules::{self, Program},
+};
 
 use crate::programs::with_scratch;
 
@@ -115,7 +115,7 @@ pub(super) async fn decompress(
             return Ok(Some(body));
         }
         time += cpu_time().saturating_sub(began);
-        ::waf::yield_now().await;
+        waf_engine::yield_now().await;
     }
     Ok(None)
 }
@@ -160,7 +160,7 @@ mod tests {
         let length = |encoding, time_max| {
             let headers = HeaderMap::from_iter([(CONTENT_ENCODING, HeaderValue::from_static(encoding))]);
             let decompression = BodyEncoding::from_headers(&headers).decompression(body.clone(), 1 << 20);
-            ::waf::run_to_end(decompress(decompression, time_max)).unwrap().map(|body| body.len())
+            waf_engine::run_to_end(decompress(decompression, time_max)).unwrap().map(|body| body.len())
         };
         assert_eq!(length("zstd", Duration::MAX), Some(1 << 20));
         assert_eq!(length("zstd", Duration::ZERO), None);

@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
 };
 
-use ::waf::RULES;
+use waf_engine::RULES;
 
 /// The maximum number of rules with their own counter.
 const RULES_MAX: usize = 4096;

@@ -68,7 +68,7 @@ fn generalize_array_indexes(target: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use ::waf::rules::Exception;
+    use waf_engine::rules::Exception;
 
     use super::*;
 

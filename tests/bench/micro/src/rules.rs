@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use waf::{
+use waf_engine::{
     Progress,
     request::{Body, Field, Request, Syntax},
     rules::{Files, Inspection, Phase, Program, RuleSet, Scratch, Settings},

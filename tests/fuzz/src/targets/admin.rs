@@ -3,7 +3,7 @@
 
 use std::{fmt::Debug, sync::OnceLock};
 
-use gateway::{Plan, path::normalise};
+use gateway_proxy::{Plan, path::normalise};
 use model::{
     Config, Kind, Violation, api, cluster,
     document::{self, Document},
@@ -62,7 +62,7 @@ fn explain(request: &api::ExplainRequest) {
         let document = Document::read(CONFIG).expect("the config can be read");
         let mut config = Config::default();
         config.apply(&document.change(&config, false));
-        Plan::new(policies::standard()).install(&config).expect("the config compiles")
+        Plan::new(policies_standard::standard()).install(&config).expect("the config compiles")
     });
     let explanation = plan.explain(request);
     assert_eq!(explanation.revision, plan.revision());

@@ -1,7 +1,7 @@
 //! Config documents in YAML or JSON. A valid document must round-trip through storage and export,
 //! and must compile if validation finds no violations.
 
-use gateway::Plan;
+use gateway_proxy::Plan;
 use model::{
     Config,
     document::{self, Document},
@@ -27,8 +27,8 @@ pub(super) fn fuzz(data: &[u8]) {
 
     let mut config = Config::default();
     let change = document.change(&config, false);
-    let mut violations = model::check::check(&config, &change, &policies::standard());
-    violations.extend(gateway::check(&policies::standard(), &config, &change));
+    let mut violations = model::check::check(&config, &change, &policies_standard::standard());
+    violations.extend(gateway_proxy::check(&policies_standard::standard(), &config, &change));
     config.apply(&change);
     assert!(
         config.unreadable.is_empty(),
@@ -46,7 +46,7 @@ pub(super) fn fuzz(data: &[u8]) {
     assert_eq!(Document::read(&yaml).as_ref(), Ok(&document), "as YAML:\n{yaml}");
 
     if violations.is_empty() {
-        let plan = Plan::new(policies::standard()).install(&config);
+        let plan = Plan::new(policies_standard::standard()).install(&config);
         let plan = plan
             .unwrap_or_else(|error| panic!("the config passed the checks, but does not compile: {error}"));
         assert!(plan.install(&Config::default()).is_ok(), "the empty config can't be installed");

@@ -5,8 +5,8 @@
 
 use std::sync::LazyLock;
 
-use gateway::fuzzing::client_hello;
 use gateway_core::tls::tickets::{ClientAuthContext, Tickets};
+use gateway_proxy::fuzzing::client_hello;
 use rustls::server::ProducesTickets;
 
 use crate::Input;

@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use gateway::path::normalise;
+use gateway_proxy::path::normalise;
 
 pub(super) fn fuzz(data: &[u8]) {
     let Ok(path) = std::str::from_utf8(data) else { return };

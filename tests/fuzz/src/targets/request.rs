@@ -23,7 +23,7 @@ use std::{
 };
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use gateway::{AccessLog, Destination, Gateway, Settings};
+use gateway_proxy::{AccessLog, Destination, Gateway, Settings};
 use tokio::sync::watch;
 
 use crate::Input;
@@ -44,7 +44,8 @@ static GATEWAYS: LazyLock<[Gateway; 2]> = LazyLock::new(|| {
             settings.options.trusted_proxies = vec!["127.0.0.0/8".parse().expect("a valid network")];
         }
         let (_, configs) = watch::channel(config.clone());
-        let gateway = Gateway::start(settings, policies::standard(), configs, &gateway::Registry::new());
+        let gateway =
+            Gateway::start(settings, policies_standard::standard(), configs, &gateway_proxy::Registry::new());
         let gateway = gateway.expect("the gateway can listen");
         assert_eq!(gateway.installed().borrow().error, None);
         gateway

@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use waf::{
+use waf_engine::{
     Detection, Head, Progress, find_script, find_sql,
     request::Request,
     rules::{self, Files, Inspection, Phase, Program, RuleSet, Scratch, Settings},
@@ -88,16 +88,16 @@ pub(super) fn fuzz(data: &[u8]) {
     assert_eq!(paused, run_rules(&request, usize::MAX, &mut scratch), "pauses change the findings");
     // Content before and after an attack in the same document does not hide the attack.
     match request.body.syntax {
-        waf::request::Syntax::Json if request.body.arguments.len() < 900 => {
+        waf_engine::request::Syntax::Json if request.body.arguments.len() < 900 => {
             let text = std::str::from_utf8(body).expect("JSON is text").trim_start_matches('\u{feff}');
             let json = format!("[{text}, \"{ATTACK}\", {text}]");
             assert!(is_attack(content_type, json.as_bytes()), "JSON hides an attack");
         }
-        waf::request::Syntax::Form => {
+        waf_engine::request::Syntax::Form => {
             let form = [body, b"&x=", ATTACK.as_bytes(), b"&", body].concat();
             assert!(is_attack(content_type, &form), "a form hides an attack");
         }
-        waf::request::Syntax::Multipart => {
+        waf_engine::request::Syntax::Multipart => {
             let end = body.windows(2).rposition(|pair| pair == b"--").expect("the body has an end");
             let boundary = &body[..body.iter().position(|byte| *byte == b'\r').unwrap_or(end).min(end)];
             let part =

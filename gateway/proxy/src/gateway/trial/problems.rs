@@ -94,7 +94,7 @@ mod tests {
         let problems = Problems::default();
         tracing::dispatcher::with_default(&problems.log(), || {
             tracing::debug!(target: DIAGNOSTIC, policy = "p", error = "no JSON", "it has failed");
-            tracing::debug!(target: "gateway::server", "a connection ended");
+            tracing::debug!(target: "gateway_proxy::server", "a connection ended");
             tracing::warn!(target: DIAGNOSTIC, "something else");
         });
         assert_eq!(problems.take(), ["it has failed (policy p): no JSON"]);

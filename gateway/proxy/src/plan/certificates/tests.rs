@@ -42,7 +42,7 @@ use Outcome::{Quiet, Refused, Warned};
 /// Checks the outcome of a change, and returns the config with it.
 #[track_caller]
 fn expect(config: &Config, op: Op, outcome: Outcome) -> Config {
-    let catalog = policies::standard();
+    let catalog = policies_standard::standard();
     let change = Change { base: config.revision, ops: vec![op] };
     let refusals: String = crate::check(&catalog, config, &change).iter().map(ToString::to_string).collect();
     let warnings = certificate_warnings(&catalog, config, &change.ops).concat();

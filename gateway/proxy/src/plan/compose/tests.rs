@@ -19,8 +19,8 @@ fn violations_of_route(route: &str) -> Vec<Violation> {
     let (document, mut violations) = Document::read_leniently(&text);
     let config = Config::default();
     let change = document.change(&config, false);
-    violations.extend(model::check::check(&config, &change, &policies::standard()));
-    violations.extend(crate::plan::check::check(&policies::standard(), &config, &change));
+    violations.extend(model::check::check(&config, &change, &policies_standard::standard()));
+    violations.extend(crate::plan::check::check(&policies_standard::standard(), &config, &change));
     violations.sort();
     violations.dedup();
     violations

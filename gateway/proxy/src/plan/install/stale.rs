@@ -93,7 +93,7 @@ pub(super) fn in_build_order<'a>(
 
 #[cfg(test)]
 mod tests {
-    use policies::standard;
+    use policies_standard::standard;
     use testkit::config;
 
     use super::*;

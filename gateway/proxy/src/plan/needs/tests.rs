@@ -35,7 +35,7 @@ impl<const AUTHENTICATES: bool> Policy for Own<AUTHENTICATES> {
 }
 
 fn catalog() -> Catalog {
-    policies::standard().with::<Own<true>>().with::<Own<false>>()
+    policies_standard::standard().with::<Own<true>>().with::<Own<false>>()
 }
 
 fn jwt(more: &str, value: Value) -> Value {

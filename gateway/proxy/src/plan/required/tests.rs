@@ -54,7 +54,7 @@ fn routes_follow_changes_of_requirements() {
 
 #[test]
 fn a_request_never_has_two_policies_of_a_type_that_allows_one() {
-    let catalog = ::policies::standard();
+    let catalog = policies_standard::standard();
     let cached = config(json!({"r": {"policies": ["short"], "upstream": "u"}}), json!({}));
     let more = change(&cached, json!({}), json!({"all": {"policies": ["long"]}}));
     let violations = crate::plan::check::check(&catalog, &cached, &more);
@@ -73,7 +73,7 @@ fn a_request_never_has_two_policies_of_a_type_that_allows_one() {
 
 #[test]
 fn a_required_policy_can_not_be_deleted_or_get_a_type_that_needs_no_route() {
-    let catalog = ::policies::standard();
+    let catalog = policies_standard::standard();
     let config = config(json!({}), json!({"all": {"policies": ["keys"]}}));
     let (kind, name) = (Kind::Policy, Name::new("keys").unwrap());
     let only = |op: Op| Change { base: config.revision, ops: vec![op] };

@@ -178,7 +178,7 @@ mod tests {
             put(Kind::Requirement, "all", &json!({"policies": ["cors"]})),
         ];
         let change = Change { base: config.revision, ops: ops.clone() };
-        assert_eq!(crate::check(&policies::standard(), &config, &change), []);
+        assert_eq!(crate::check(&policies_standard::standard(), &config, &change), []);
         let after = apply(&mut config, ops.clone());
         assert!(before.warnings(&config, &ops).iter().any(|text| text.contains("will answer 500")));
         assert_eq!(route_for(&after, Listener::Proxy, "h").unwrap().action.describe(), "respond with 500");

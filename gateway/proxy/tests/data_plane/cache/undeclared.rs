@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use gateway::{Gateway, Registry};
+use gateway_proxy::{Gateway, Registry};
 use http::{HeaderName, HeaderValue, Method};
 use model::Config;
 use policy::{
@@ -73,7 +73,7 @@ fn start_with_cache(origin: &Origin, cache: Value, own: Value, route: Value) -> 
         (Kind::Policy, "own", own),
         (Kind::Route, "r", route),
     ];
-    let catalog = policies::standard().with::<Changer<0>>().with::<Changer<1>>();
+    let catalog = policies_standard::standard().with::<Changer<0>>().with::<Changer<1>>();
     let catalog = catalog.with::<Changer<2>>().with::<Changer<3>>();
     let (config, receiver) = watch::channel(Arc::new(with(&Config::default(), &objects)));
     let registry = Registry::new();

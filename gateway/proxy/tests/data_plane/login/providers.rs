@@ -39,7 +39,7 @@ async fn parameters_can_not_replace_those_of_the_gateway() {
     for name in ["redirect_uri", "client_secret", "response_mode", "code_challenge_method"] {
         let changed = objects(&provider, &target, &json!({"parameters": {name: "x"}}));
         let config = crate::support::with(&gateway.config.borrow(), &changed);
-        let error = gateway::Plan::new(policies::standard()).install(&config).unwrap_err();
+        let error = gateway_proxy::Plan::new(policies_standard::standard()).install(&config).unwrap_err();
         assert_eq!(error.violations[0].path, format!("policies.shop.parameters.{name}"));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use gateway::Settings;
+use gateway_proxy::Settings;
 use model::Kind;
 use serde_json::{Value, json};
 use tokio::{

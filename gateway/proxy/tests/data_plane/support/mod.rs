@@ -19,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-use gateway::{Gateway, Settings};
+use gateway_proxy::{Gateway, Settings};
 use model::{Change, Config, Kind, Name, Op, Outcome, document};
 use serde_json::Value;
 use tokio::{
@@ -34,7 +34,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// A running gateway.
 pub struct TestGateway {
     pub inner: Gateway,
-    pub registry: gateway::Registry,
+    pub registry: gateway_proxy::Registry,
     pub config: watch::Sender<Arc<Config>>,
 }
 
@@ -71,8 +71,8 @@ pub fn start(settings: Settings, objects: &[(Kind, &str, Value)]) -> TestGateway
 
 pub fn start_config(settings: Settings, config: Config) -> TestGateway {
     let (sender, receiver) = watch::channel(Arc::new(config));
-    let registry = gateway::Registry::new();
-    let inner = Gateway::start(settings, policies::standard(), receiver, &registry).unwrap();
+    let registry = gateway_proxy::Registry::new();
+    let inner = Gateway::start(settings, policies_standard::standard(), receiver, &registry).unwrap();
     TestGateway { inner, registry, config: sender }
 }
 

@@ -1,6 +1,6 @@
 //! Writes a trial to the audit log before it sends anything.
 
-use gateway::redact;
+use gateway_proxy::redact;
 use model::{Code, event::MESSAGE_BYTES_MAX, secrets::SecretUse};
 
 use crate::{

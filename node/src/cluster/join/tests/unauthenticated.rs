@@ -61,7 +61,7 @@ async fn the_token_is_checked_before_the_signing_request_and_unknown_tokens_do_n
 #[tokio::test]
 async fn only_members_can_say_that_they_forward_a_request() {
     let fixture = Fixture::new().await;
-    let registry = gateway::Registry::new();
+    let registry = gateway_proxy::Registry::new();
     let auth_failures = Arc::new(AuthFailures::new(&registry).unwrap());
     let (group, identity) = (fixture.group.clone(), fixture.group.identity.clone());
     let service = JoinService::new(group, identity, fixture.group.cluster.subscribe(), auth_failures, None);
@@ -121,7 +121,7 @@ async fn every_field_of_a_request_has_a_size_limit() {
 fn follower_service(fixture: &Fixture) -> JoinService<Shared> {
     let mut identity = fixture.group.identity.clone();
     identity.node_id = NodeId(2);
-    let auth_failures = Arc::new(AuthFailures::new(&gateway::Registry::new()).unwrap());
+    let auth_failures = Arc::new(AuthFailures::new(&gateway_proxy::Registry::new()).unwrap());
     JoinService::new(fixture.group.clone(), identity, fixture.group.cluster.subscribe(), auth_failures, None)
 }
 

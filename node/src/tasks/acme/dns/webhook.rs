@@ -2,7 +2,7 @@
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
-use gateway::outside::{HttpClient, RequestOptions};
+use gateway_proxy::outside::{HttpClient, RequestOptions};
 use http::{HeaderValue, Request, header};
 use serde_json::json;
 
@@ -52,7 +52,7 @@ impl Webhook {
 
 #[cfg(test)]
 mod tests {
-    use gateway::outside::{Connector, HttpProxy};
+    use gateway_proxy::outside::{Connector, HttpProxy};
     use resolver::proto::rr::Name;
     use tokio::{
         io::{AsyncBufReadExt, AsyncWriteExt, BufReader},

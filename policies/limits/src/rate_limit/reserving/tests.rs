@@ -10,7 +10,7 @@ use std::{
 
 use base::clock;
 use bytes::Bytes;
-use gateway::Plan;
+use gateway_proxy::Plan;
 use http::{HeaderValue, Response};
 use http_body::{Body, Frame};
 use model::Code;

@@ -1,7 +1,7 @@
 //! Takes bodies apart, as tolerantly as the servers for which CRS is written.
 
 use serde_json::Value;
-use waf::request::{Body, Field, Fields, File, Syntax};
+use waf_engine::request::{Body, Field, Fields, File, Syntax};
 
 pub(crate) fn url_decode(text: &[u8]) -> Vec<u8> {
     let mut output = Vec::new();

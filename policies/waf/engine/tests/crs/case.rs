@@ -4,7 +4,7 @@ use std::path::Path;
 
 use base64::Engine;
 use serde_json::Value;
-use waf::request::{Field, Request, Response};
+use waf_engine::request::{Field, Request, Response};
 
 use crate::body;
 

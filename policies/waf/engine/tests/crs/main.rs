@@ -16,7 +16,7 @@ use std::{
     sync::Arc,
 };
 
-use waf::{
+use waf_engine::{
     Progress,
     request::Request,
     rules::{Exception, Files, Inspection, Phase, Program, RuleSet, Scratch, Settings},
@@ -114,7 +114,8 @@ fn exceptions_for_all_findings_let_a_request_pass() {
             .collect();
         let rest = inspect(&program, &exceptions, case, &mut scratch);
         if rest.is_denied() {
-            let describe = |finding: &waf::rules::Finding| format!("{} {}", finding.rule, finding.target);
+            let describe =
+                |finding: &waf_engine::rules::Finding| format!("{} {}", finding.rule, finding.target);
             let rest: Vec<String> = rest.findings().iter().map(describe).collect();
             failed.push(format!("{}: {}", case.name, rest.join(", ")));
         }

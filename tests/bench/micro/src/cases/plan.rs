@@ -22,8 +22,8 @@ pub(super) fn run(bench: &Bench) {
     let op = Op::Put { kind: Kind::Route, name: "added".parse().expect("a name"), doc };
     let change = Change { base: config.revision, ops: vec![op] };
     bench.measure("check a new route", || {
-        assert!(model::check::check(&config, &change, &policies::standard()).is_empty());
-        assert!(gateway::check(&policies::standard(), &config, &change).is_empty());
+        assert!(model::check::check(&config, &change, &policies_standard::standard()).is_empty());
+        assert!(gateway_proxy::check(&policies_standard::standard(), &config, &change).is_empty());
     });
     put(&mut config, Kind::Route, "added", &added);
     bench.measure("install a new route", || plan.install(&config).expect("the config compiles"));

@@ -2,7 +2,7 @@
 
 use std::hint::black_box;
 
-use gateway::{Arrival, Head, Plan, path};
+use gateway_proxy::{Arrival, Head, Plan, path};
 use http::{HeaderMap, Method};
 
 use crate::{

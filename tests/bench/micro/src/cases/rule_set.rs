@@ -3,7 +3,7 @@
 //! Arguments: `[ARCHIVE] [LEVEL …]`, for example `coreruleset-4.28.0.tar.gz 1`. The default
 //! paranoia levels are 1, 2 and 4.
 
-use waf::{
+use waf_engine::{
     request::{Request, Syntax},
     rules::Scratch,
 };

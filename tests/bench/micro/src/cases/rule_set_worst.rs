@@ -6,7 +6,7 @@
 use std::{cmp::Reverse, time::Duration};
 
 use phalanx_tests::rng::Rng;
-use waf::{request::Syntax, rules::Scratch};
+use waf_engine::{request::Syntax, rules::Scratch};
 
 use crate::{
     harness::{Bench, print_time, time_fastest},

@@ -95,7 +95,7 @@ fn check_body_error(error: &hyper::Error) {
 
 fn check_head(head: &Parts) {
     let path = head.uri.path();
-    let normal = gateway::path::normalise(path).unwrap_or(path.into());
+    let normal = gateway_proxy::path::normalise(path).unwrap_or(path.into());
     assert_ne!(normal.split('/').nth(1), Some("private"), "a stranger has reached {path}");
     for name in head.headers.keys() {
         let name = name.as_str().replace('_', "-");

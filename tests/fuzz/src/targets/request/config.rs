@@ -23,14 +23,14 @@ pub(super) fn create(backend: SocketAddr, syslog: SocketAddr) -> Config {
         name: Name::new(name).expect("the name is valid"),
         doc: document::canonical(&spec),
     }));
-    assert_eq!(gateway::check(&policies::standard(), &config, &change), []);
+    assert_eq!(gateway_proxy::check(&policies_standard::standard(), &config, &change), []);
     config.apply(&change);
     config
 }
 
 fn create_other_objects() -> [(Kind, &'static str, Value); 7] {
     let files = |name: &str, text: &str| {
-        json!(gateway::pack(&[(name.to_owned(), text.to_owned())].into()).expect("the file is small"))
+        json!(gateway_proxy::pack(&[(name.to_owned(), text.to_owned())].into()).expect("the file is small"))
     };
     let rotating_key = |policy: &str, algorithm: &str, key: &[u8]| {
         let value = hex::encode(key);
